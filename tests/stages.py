@@ -72,8 +72,7 @@ OLDEST_CONTRACT = (
 )  # fmt: skip
 # The turns fork pytest for each program that they start, which costs less in a small process.
 TURNS = "unit/runner/turns"
-LONG_OUTAGE = "contract/local/test_several_machines.py"  # it waits for ten minutes
-# These mostly wait too, and end at about the time when the emulated scenarios begin.
+# These mostly wait, and end at about the time when the emulated scenarios begin.
 LONG_IN_CONTAINERS = (
     "vm/test_service_life.py",
     "vm/test_unattended_service.py",
@@ -83,7 +82,7 @@ LONG_IN_CONTAINERS = (
 # `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600, 2),
-    Stage("contract", 7200, 23, spare_workers=2, parts=(LONG_OUTAGE,)),
+    Stage("contract", 7200, 23, spare_workers=2),
     Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
     Stage("agents", 10800, 15, spare_workers=3),
     Stage("crash", 10800, 17, spare_workers=2),

@@ -52,11 +52,12 @@ in
       };
       includeHomes = mkOption {
         type = types.bool;
-        default = false;
-        example = true;
+        default = true;
+        example = false;
         description = ''
           Whether each backup holds a full copy of the agents' folders in `/var/lib/cowboy-agents`,
           without package caches and Nix stores. The home of an existing `user` is not included.
+          After a restore without them, every conversation starts anew.
         '';
       };
       includeSynapse = mkOption {

@@ -94,6 +94,7 @@ rec {
     credentials
     names
     paths
+    runnerOf
     topology
     ;
 

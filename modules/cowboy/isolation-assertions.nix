@@ -1,4 +1,4 @@
-# Assertions on `isolate` and projects' tokens. Each message starts with the option to change.
+# Assertions on `isolate` and what needs it. Each message starts with the option to change.
 { config, lib, ... }:
 let
   cfg = config.services.cowboy;
@@ -53,6 +53,44 @@ let
       )) "a different project has the same name or token_env; rename one"
     );
 
+  inherit (import ../egress/credentials.nix { inherit lib; }) mayHaveOwn;
+  cloudSwitches = lib.concatStringsSep "|" [
+    "CLAUDE_CODE_USE_(BEDROCK|MANTLE|ANTHROPIC_AWS|FOUNDRY|VERTEX|ANTHROPIC_GOOGLE)"
+    "GOOGLE_GENAI_USE_VERTEXAI"
+  ];
+  selectsCloud =
+    name: value:
+    builtins.match cloudSwitches name != null
+    && builtins.match "1|true|yes|on" (lib.toLower value) != null;
+
+  # Evaluation cannot read secret files, so the runner checks again, in spending/countable.py.
+  obstaclesToCounting =
+    options: runner:
+    let
+      clouds = lib.attrNames (lib.filterAttrs selectsCloud runner.environment);
+    in
+    if !options.isolate then
+      [ "only the proxy of isolate = true counts model calls" ]
+    else if clouds != [ ] then
+      [ "with ${lib.head clouds}, the model calls bypass the key proxy" ]
+    else
+      lib.optional (options.apis == { } && !mayHaveOwn options) (
+        "the agent has no API key, and a login or a server without a key bypasses the key proxy; "
+        + "set apis.<name>.keyFile"
+      );
+
+  ofCap =
+    options: source:
+    let
+      runner = derived.runnerOf options source;
+      place = if source.runner == null then "runner" else "sources.${source.name}.runner";
+    in
+    lib.optionals (runner.task_cost_max or null != null) (
+      map (text: "${place}.task_cost_max: cannot be enforced: ${text}") (
+        obstaclesToCounting options runner
+      )
+    );
+
   ofAgent =
     options:
     map
@@ -61,10 +99,13 @@ let
         message = "services.cowboy.agents.${options.name}.${text}";
       })
       (
-        if options.isolate then
-          withIsolation options ++ lib.concatMap (ofToken options) (derived.tokens options)
-        else
-          withoutIsolation options
+        lib.unique (lib.concatMap (ofCap options) (lib.attrValues options.sources))
+        ++ (
+          if options.isolate then
+            withIsolation options ++ lib.concatMap (ofToken options) (derived.tokens options)
+          else
+            withoutIsolation options
+        )
       );
 in
 {

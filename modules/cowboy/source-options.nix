@@ -93,7 +93,8 @@ let
             The agent's user must be able to read each path, and to write a shared one. A clone adds
             git to its `path`. With `isolate`, the key `tokenFile` names a file with the forge's
             token, which runs never see. Add the forge's hosts to `egress.allowedHosts`.
-            With `follow = "fix"`, everybody who may write the repository can steer the agent.
+            With `follow = "fix"` or `issue_label`, everybody who may write the repository can steer
+            the agent and spend money, up to the bridge's `unprompted_budget`.
           '';
         };
         transcriber = {

@@ -53,6 +53,19 @@ rec {
     lib.any (project: (project.token_env or null) != null && (project.follow or null) != "off") (
       lib.attrValues ((sourceOf agent).runner.projects or { })
     );
+  issueProcesses =
+    agent:
+    let
+      runner = (sourceOf agent).runner or { };
+      hasToken = project: (project.token_env or null) != null;
+      stated = runner.processes_max or null;
+    in
+    if !lib.any hasToken (lib.attrValues (runner.projects or { })) then
+      null
+    else if stated == null then
+      4 # the runner's default
+    else
+      stated;
 
   isChat =
     agent:
@@ -99,6 +112,7 @@ rec {
       kind = kindOf options;
       missing_commands = if isAcp options then missingCommands options else null;
       follows_pulls = if followsPulls options then true else null;
+      issue_processes = issueProcesses options;
     };
 
   metricsDirectory = config.services.cowboy.metrics.directory;

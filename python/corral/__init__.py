@@ -9,13 +9,9 @@ if sys.argv[:1] == ["-m"] and not sys.flags.safe_path:
     if _module.startswith("corral.") and __path__[0] != f"{sys.path[0]}/corral":
         del sys.path[0]
 
-from corral.renamed import Finder
-
 __version__ = "0.10.0"
 
 # Every program imports this package before any module that exists only on Linux.
 if sys.platform != "linux":
     sys.stderr.write("Corral needs Linux. On macOS or Windows, run it in a Linux VM.\n")
     sys.exit(69)
-
-sys.meta_path.insert(0, Finder())

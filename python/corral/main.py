@@ -28,13 +28,22 @@ from corral.overview.dismissals import locate_file
 from corral.overview.filters import ORIGINS, PAGE_DEFAULT, parse_filters
 
 WATCH_S: Final = 2.0
-UP: Final = (Path(".corral") / "up", Path(".corral") / "bridge")  # where 0.1 and 0.2 kept them
 STOPPED: Final = "deployment"  # the check that fails if a `corral up` does not run
 COLOURS: Final = {"ok": "green", "warn": "yellow", "bad": "red"}
 HELP_SECTIONS: Final = {
     "Run an agent": ("up", "say", "service", "handoff", "resume", "sandbox", "clones", "demo"),
     "Find a problem": ("status", "doctor", "logs", "messages", "trace", "console"),
     "Maintain": ("backup", "restore", "dismiss", "check-host"),
+}
+LOCAL_MODULES: Final = {
+    "up": "corral.local.up",
+    "say": "corral.local.say",
+    "service": "corral.local.service.main",
+    "logs": "corral.local.service.logs",
+    "handoff": "corral.local.desk.handoff",
+    "resume": "corral.local.desk.resume",
+    "sandbox": "corral.local.sandbox.main",
+    "demo": "corral.demo.main",
 }
 HELP_EPILOG: Final = """\
 `corral COMMAND --help` describes a command. Commands use this directory's deployment or the
@@ -70,8 +79,7 @@ class LocalCommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         defer_garbage_collection()
-        path = "demo.main" if self.name == "demo" else f"local.{self.name}"
-        module = importlib.import_module(f"corral.{path}")
+        module = importlib.import_module(LOCAL_MODULES[str(self.name)])
         return getattr(module, "run_program", module.main)(ctx.args)
 
 
@@ -166,8 +174,8 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
     """Follow one message through all services.
 
     ID is the id of a Matrix event or transaction, a job, an A2A message or task, an inbox or outbox
-    entry, a producer's message, a turn or a TAMQ message. The output shows where the message is
-    and what to do next. Nothing is changed.
+    entry, a producer's message, a turn or a TAMQ message. `issue:12` names that issue's task. The
+    output shows where the message is and what to do next. Nothing is changed.
 
     \b
     Examples:
@@ -379,8 +387,8 @@ def _find_services(chosen: Sequence[Path]) -> _Services:
     """Find the services of the chosen directories or the environment, or else the host's."""
     from corral import programs
     from corral.core.errors import UnavailableError
-    from corral.local.lookup import explain_stopped
-    from corral.local.own_path import build_path
+    from corral.local.locating.lookup import explain_stopped
+    from corral.local.locating.own_path import build_path
 
     directories = _choose_directories(chosen)
     for directory in _list_stopped(directories):
@@ -404,7 +412,7 @@ def _choose_directories(chosen: Sequence[Path]) -> tuple[Path, ...]:
     """Return none if the services are those of the environment or of the host."""
     from corral import programs
     from corral.core.errors import UsageError
-    from corral.local.lookup import find_deployment
+    from corral.local.locating.lookup import find_deployment
     from corral.local.stack.trust import record_trust
 
     for directory in chosen:
@@ -419,7 +427,7 @@ def _choose_directories(chosen: Sequence[Path]) -> tuple[Path, ...]:
 
 def _list_stopped(directories: Sequence[Path]) -> list[Path]:
     """Without directories, look at the deployment whose `env` the shell has sourced, if any."""
-    from corral.local.lookup import is_stopped
+    from corral.local.locating.lookup import is_stopped
     from corral.local.stack.lifecycle import LOCK_FILE
 
     config = os.environ.get("BRIDGE_CONFIG") or os.environ.get("COWBOY_CONFIG_DIR")
@@ -432,7 +440,7 @@ def _query_services(
     command: str, chosen: Sequence[Path], within_s: float, *, may_fork: bool = False
 ) -> list[Any]:
     """Query all configured services. Raises `UnavailableError` if there are none."""
-    from corral.local.lookup import explain_stopped
+    from corral.local.locating.lookup import explain_stopped
     from corral.overview import forks
     from corral.overview.lines import Line, lines_of
 
@@ -470,17 +478,11 @@ def _check_host(variables: Mapping[str, str], within_s: float) -> list[Any]:
 
 def _check_settings(directories: Sequence[Path], variables: Mapping[str, str]) -> list[Any]:
     from corral.core.diagnosis.findings import Level
-    from corral.local.config.file import check_presets
-    from corral.local.config.missing_keys import check_keyless
-    from corral.local.config.mode_warnings import check_services
-    from corral.local.config.sandboxes import check_stored
+    from corral.local.starting.doctor import check_settings
     from corral.overview.lines import Line
 
-    findings = check_services(variables)
-    for directory in directories:
-        findings += check_presets(directory) + check_stored(directory) + check_keyless(directory)
     lines = []
-    for finding in findings:
+    for finding in check_settings(directories, variables):
         level: Literal["bad", "warn"] = "bad" if finding.level is Level.FAULT else "warn"
         lines.append(Line("corral", finding.check, level, finding.text, finding.hint, finding.code))
     return lines

@@ -92,15 +92,6 @@ PROGRAMS: Final = (
     Program("a2a-bridge", "corral.bridge.main", ("BRIDGE_CONFIG", "BRIDGE_DATABASE"), STATUS),
     Program("corral-gateway", "corral.gateway.main", ("GATEWAY_CONFIG", "GATEWAY_SOCKET"), STATUS),
 )
-# Unused; releases 0.1 and 0.2 export them.
-TAMQ: Final = (
-    Question("sessions", ("endpoints",)),
-    *(
-        Question(state, ("history", "--state", state))
-        for state in ("pending", "awaiting_ack", "failed")
-    ),
-)
-JOBS: Final = Question("jobs", ("jobs", "list"))
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,7 @@
 """Try each library whose upper bound the Nix package removes, through the code that uses it.
 
-The package's build runs this, so it needs no server and no network.
+The package's build runs this, so it needs no server and no network. chardet and genai-prices keep
+their bounds, and are here because child processes must find them.
 """
 
 # ruff: noqa: S101, T201 - this is a test, whose output is the build's log
@@ -8,6 +9,8 @@ The package's build runs this, so it needs no server and no network.
 import asyncio
 import io
 import os
+import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -28,6 +31,19 @@ def check_asyncpg() -> None:
     raise AssertionError("asyncpg connected to no server")
 
 
+def check_chardet() -> None:
+    import corral
+
+    code = (
+        "import sys; sys.path.insert(0, sys.argv[1])\n"
+        "from corral.chat_agent.charsets import decode_text\n"
+        "assert decode_text(sys.stdin.buffer.read()).guess == 'Windows-1251'"
+    )
+    import_root = Path(corral.__file__).parents[1]
+    data = "Добрый день, встреча переносится на четверг.".encode("cp1251")
+    subprocess.run([sys.executable, "-ISc", code, import_root], input=data, check=True)
+
+
 def check_click() -> None:
     from click.testing import CliRunner
 
@@ -45,6 +61,14 @@ def check_cryptography() -> None:
         path = Path(file.name)
         path.write_bytes(certificates.build_self_signed(parse_address("127.0.0.1:8443")))
         certificates.load_context(path, None)
+
+
+def check_genai_prices() -> None:
+    from corral.runner.network.counting.usage import Usage
+    from corral.runner.spending.prices import PriceList
+
+    usage = Usage("claude-opus-5-5", input_tokens=1000)
+    assert asyncio.run(PriceList({}).price(usage)).is_known
 
 
 def check_hiredis() -> None:

@@ -43,6 +43,7 @@ let
   install =
     name: wheel:
     let
+      module = lib.replaceStrings [ "-" ] [ "_" ] name;
       isCompiled = wheel ? compiled;
       tag = if isCompiled then "cp${lib.replaceStrings [ "." ] [ "" ] pythonVersion}" else "py3";
     in
@@ -51,7 +52,7 @@ let
       inherit (wheel) version;
       format = "wheel";
       src = packages.fetchPypi {
-        pname = lib.replaceStrings [ "-" ] [ "_" ] name;
+        pname = module;
         inherit (wheel) version;
         format = "wheel";
         dist = tag;
@@ -62,8 +63,11 @@ let
       };
       nativeBuildInputs = lib.optional isCompiled autoPatchelfHook;
       buildInputs = lib.optional isCompiled libgcc;
-      dependencies = map (needed: packages.${needed}) wheel.needs or [ ];
-      pythonImportsCheck = [ (if name == "agent-client-protocol" then "acp" else name) ];
+      dependencies = map (needed: packages.${needed} or (install needed wheels.${needed})) (
+        wheel.needs or [ ]
+      );
+      dontCheckRuntimeDeps = wheel.isOnlyImported or false;
+      pythonImportsCheck = [ module ];
       meta = lib.optionalAttrs isCompiled {
         sourceProvenance = [ lib.sourceTypes.binaryNativeCode ];
       };

@@ -1,19 +1,50 @@
 # The wheels that replace a library of nixpkgs if that is missing, broken or of an unsupported
 # version. They are the ones that the tests use. No other library of Corral depends on one of these,
-# so a replacement cannot put two versions into one environment.
+# so a replacement cannot put two versions into one environment. A wheel that another one `needs`
+# is used only where nixpkgs has no such library, for the same reason.
 {
-  agent-client-protocol = {
-    version = "1.1.0";
-    sha256 = "41c0860f28eee5dcc32c1e22d451008eb8280872dad5f938360a252021e52fd1";
-    needs = [ "pydantic" ];
-  };
   aiosqlite = {
     version = "0.22.1";
     sha256 = "21c002eb13823fad740196c5a2e9d8e62f6243bd9e7e4a1f87fb5e44ecb4fceb";
   };
+  chardet = {
+    version = "7.9.0";
+    sha256 = "63cb7605417504dbe3bd9cf324234fbe488b743203c7c56c210d7680ab80b2c5";
+  };
   cronsim = {
     version = "2.9";
     sha256 = "fcee664c9a206ac06913d8fc4b41b5fc1bd9c38b8242b0d5cb14d21f142b8bda";
+  };
+  genai-prices = {
+    version = "0.4.2";
+    sha256 = "f859cb2fe83e05a666184e5c513d5aee32ba73fa47dc8c38ec256549194b05f8";
+    needs = [
+      "httpx2"
+      "pydantic"
+    ];
+  };
+  # genai-prices imports these two for its updates, which Corral never starts. So nixpkgs' older
+  # idna and anyio will do.
+  httpcore2 = {
+    version = "2.18.5";
+    sha256 = "596b56aa6c2a97119d8dceacb6bc7d0dbcd805ac9414d6aa680723bd8e32e06b";
+    isOnlyImported = true;
+    needs = [
+      "h11"
+      "truststore"
+    ];
+  };
+  httpx2 = {
+    version = "2.18.5";
+    sha256 = "61ad5fbbf0484998f5784bfab655fb378a2d6cdc19754436d1b65ad11921b146";
+    isOnlyImported = true;
+    needs = [
+      "anyio"
+      "httpcore2"
+      "idna"
+      "truststore"
+      "typing-extensions"
+    ];
   };
   mautrix = {
     version = "0.21.1";
@@ -56,6 +87,10 @@
   structlog = {
     version = "26.1.0";
     sha256 = "e081a26d6c373e6d201eca24eede26d8ffab07f88f477822e679183428d3d91e";
+  };
+  tinytag = {
+    version = "2.3.4";
+    sha256 = "6add1a1966c7fdc9b787d6aa5df975d7e9c26802a2afda57e12e3ae2f2ed224f";
   };
   vodozemac = {
     version = "0.10.0";

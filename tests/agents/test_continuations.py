@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from corral.core.failures.kinds import Cure, find_cure
 from corral.core.wire import status_facts
 from corral.local.servers.wait import at, until_async, until_true
 from corral.local.stack.cowboy import RUNNER
@@ -22,6 +23,7 @@ from tests.harness.chain.stack import PATIENCE_S, ChainStack
 __all__ = ["lab"]
 
 OUTAGE_S = 300
+OUTAGE_STATUSES = {"claude": 529, "codex": 0}
 ZONE = ":/usr/share/zoneinfo/Asia/Kolkata"
 
 
@@ -43,10 +45,21 @@ def patient_lab():
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(("agent", "status"), [("claude", 529), ("codex", 0)])
-async def test_a_task_passes_three_limits_and_a_five_minute_outage(patient_lab, agent, status):
-    lab = patient_lab
-    chain = ChainStack(configure_runner(lab, agent, permissions="allow"))
+@pytest.mark.parametrize("agent", OUTAGE_STATUSES)
+async def test_a_task_passes_three_limits_and_an_outage(lab, agent):
+    await pass_limits_and_outage(lab, agent, 0, "CLAUDE_CODE_MAX_RETRIES=0")
+
+
+@pytest.mark.suite("exhaustive")
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("agent", OUTAGE_STATUSES)
+async def test_a_task_passes_three_limits_and_a_five_minute_outage(patient_lab, agent):
+    await pass_limits_and_outage(patient_lab, agent, OUTAGE_S)
+
+
+async def pass_limits_and_outage(lab, agent, outage_s, *variables):
+    """The outage lasts until the agent's own retries have run out, and at least `outage_s`."""
+    chain = ChainStack(configure_runner(lab, agent, *variables, permissions="allow"))
     share_channels(chain.deployment, lab)
     log = lab.root / "log"
     gate = lab.root / "gate"
@@ -70,9 +83,10 @@ async def test_a_task_passes_three_limits_and_a_five_minute_outage(patient_lab, 
             await make_due(chain)
 
         await wait_for_step(4)
-        with lab.outage(status):
+        with lab.outage(OUTAGE_STATUSES[agent]):
             gate.touch()
-            await at(time.monotonic() + OUTAGE_S)  # the agent's own retries run out meanwhile
+            await at(time.monotonic() + outage_s)  # the outage's length is the test's input
+            await person.until(lambda: room.posts("I will keep trying"), "the outage's notice")
         await until_async(skip_backoff, PATIENCE_S, "the last step")
         gate.touch()
         await room.final("all done")
@@ -145,7 +159,7 @@ async def test_an_outage_in_a_turn_of_the_agents_own_may_be_retried(lab, agent):
         with lab.outage():
             gate.touch()
             [notice] = await until_async(find_failures, PATIENCE_S, "the late notice")
-        assert read_failure(notice).is_outage
+        assert find_cure(read_failure(notice).kind) is Cure.BACK_OFF
         assert read_failure(notice).safe_stop_ms
 
 

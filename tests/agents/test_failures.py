@@ -73,11 +73,12 @@ async def test_claudes_question_and_link_follow_its_shell_to_another_folder(lab)
         assert files_of(await chat.answer(question, "yes")) == {"a.txt": b"hi"}
 
 
-async def test_codexs_warning_follows_its_answer(lab):
+async def test_codexs_warning_follows_its_first_answer(lab):
     config = lab.home / ".codex/config.toml"
     config.write_text(f'model = "unlisted"\n{config.read_text()}')
     async with open_chat(lab, "codex") as chat:
         reply = await chat.say("SAY{{Paris}}")
+        assert (await chat.say("SAY{{Rome}}")).content == b"Rome"
     assert reply.content.startswith(b"Paris\n\n(Warning from the agent: ")
 
 

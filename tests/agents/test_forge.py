@@ -16,7 +16,7 @@ import pytest
 from corral.core import crashpoints
 from corral.core.wire.push_line import LABEL
 from corral.local.servers.wait import until_true
-from corral.runner.follow import allowance, news, poller, shelf, tracker, turns
+from corral.runner.follow import event_rules, poller, record_store, request_budget, tracker, turns
 from corral.runner.forge.routes import list_token_forms
 from tests.agents.test_isolation import lab, list_options
 from tests.agents.test_overnight import (
@@ -68,8 +68,8 @@ set_observer(_stop_if_armed)
 """
 SHORT_WAITS = {
     poller: "QUIET_INTERVAL_S = ACTIVE_INTERVAL_S = SOON_S = 3.0",
-    news: "REVIEW_WAIT_MS = SETTLE_MS = 0",
-    allowance: "PER_HOUR = 10**6",
+    event_rules: "REVIEW_WAIT_MS = SETTLE_MS = 0",
+    request_budget: "PER_HOUR = 10**6",
 }
 FOLLOW_UPS = (
     "RUN{{./step show}}",
@@ -383,11 +383,11 @@ async def test_each_event_is_told_once_through_kills_a_refusal_and_an_outage(lab
         await alice.say(night.room, "Nothing new.")  # in place of a retry
         await hear("Nothing new.")
 
-        trap = arm(shelf.RECORDED)
+        trap = arm(record_store.RECORDED)
         forge.set_check(shop.list_pulls()[0]["head"]["sha"], "unit-tests", "failure")
         await kill_runner(shop, trap)
         await hear("A check of its latest commit has failed.")
-        for point in (shelf.SPOOLED, turns.STARTED):
+        for point in (record_store.SPOOLED, turns.STARTED):
             since = len(night.list_posts())
             trap = arm(point)
             forge.add_review(1, "colleague", "commented", point)
@@ -396,7 +396,7 @@ async def test_each_event_is_told_once_through_kills_a_refusal_and_an_outage(lab
                 await skip_wait(shop.base)
             await hear("It has a new review")
 
-        trap = arm(shelf.SPOOLED)  # the approval comes between the event and its turn
+        trap = arm(record_store.SPOOLED)  # the approval comes between the event and its turn
         forge.add_commit("main", {"first": "theirs\n"})
         await kill_runner(shop, trap, approve)
         await kill_runner(shop, lab.home / turns.RETURNED)

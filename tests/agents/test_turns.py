@@ -14,7 +14,7 @@ import pytest_asyncio
 
 from corral.bridge.matrix.messages import PLACEHOLDER, is_question
 from corral.cowboy import presets
-from corral.local.say import related
+from corral.local.saying.conversation import related
 from corral.local.servers.matrix_client import shown
 from corral.local.servers.wait import until_true
 from corral.local.stack.bridge import ghost_of

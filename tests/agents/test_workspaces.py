@@ -1,6 +1,10 @@
 """What the real coding agents share between conversations, ask about, and cost."""
 
 import asyncio
+import contextlib
+import os
+import signal
+from pathlib import Path
 
 import pytest
 import pytest_asyncio
@@ -87,6 +91,14 @@ def edit_file(agent, path, old, new):
         ),
         "opencode": call("edit", filePath=str(path), oldString=old, newString=new),
     }[find_preset(agent)]
+
+
+def kill_claude(lab):
+    """Kill Claude's own program, which then cannot save its total."""
+    for pid in lab.processes():
+        with contextlib.suppress(OSError):
+            if b"--input-format" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                os.kill(pid, signal.SIGKILL)
 
 
 def cost_of(reply):
@@ -287,6 +299,22 @@ async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
     # It saves its total only if it exits in time, so a request may also go uncharged.
     assert min(costs) >= unit, costs
     assert sum(costs) <= (lab.count_requests() - earlier) * unit, costs
+
+
+@pytest.mark.parametrize("agent", CLAUDES)
+async def test_a_dearer_turn_after_a_kill_is_charged_in_full(lab, start, agent):
+    house, work = await start(agent)
+    chat = AgentChannel(house)
+    unit = CALL_COST_MICROS[agent]
+    assert cost_of(await chat.say("one call, and perhaps a title")) >= unit
+    for is_killed in (True, False, True):
+        if is_killed:
+            kill_claude(lab)
+        await house.stop(RUNNER)
+        await house.start(RUNNER)
+        earlier = lab.count_requests()
+        cost = cost_of(await chat.say(read_file(agent, work / "none")))
+        assert 2 * unit <= cost <= (lab.count_requests() - earlier + 1) * unit  # or a title's too
 
 
 async def test_a_quiet_check_by_claude_says_only_that(start):

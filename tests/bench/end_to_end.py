@@ -41,6 +41,7 @@ from tests.bench.bridge.rooms import Stack
 from tests.bench.figures import compare_series, disk, parse_options, percentiles
 from tests.bench.process import Process
 from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds, show_disk
+from tests.harness.bridge.homeserver import OPEN_REGISTRATION
 
 AGENT = "scout"
 BARE = "the same with a bare echo bot"
@@ -92,7 +93,7 @@ class AccountStack(BridgeStack):
     """A Synapse without appservices."""
 
     def _synapse_options(self) -> synapse.Options:
-        return synapse.Options(SERVER_NAME, self.facts["synapse_port"])
+        return synapse.Options(SERVER_NAME, self.facts["synapse_port"], overrides=OPEN_REGISTRATION)
 
 
 def _build_stack(base: Path, agents: dict[str, Any], bot_port: int) -> BridgeStack:

@@ -1,7 +1,9 @@
-"""`./corral bench follow`: what a runner spends on quiet pull requests on a mock of GitHub.
+"""`./corral bench follow`: what quiet pull requests cost, and how soon changes are told.
 
-The polls run one after another, each with the requests that its interval has earned. Their CPU
-time, with that of their processes, is divided by the intervals that the poller asks for.
+For the cost, polls of a mock of GitHub run one after another, each with the requests that its
+interval has earned. Their CPU time, with that of their processes, is divided by the intervals that
+the poller asks for. Then 20 pull requests all change three times, in real time, on a mock of GitHub
+with its rate limit and on one of GitLab that states none. That takes about five minutes.
 """
 
 import asyncio
@@ -10,6 +12,7 @@ import os
 import re
 import sys
 import tempfile
+import time
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
@@ -24,7 +27,14 @@ from tests.unit.runner.turns.conftest import AGENT, Runner
 
 COUNTS = (50, 500)
 WARM_UP_POLLS = 1  # which uses up the saved requests
+CHANGING_COUNT = 20
+CHANGING_FORGES = ("github", "gitlab")
+FORGE_LAG_S = 11  # so that the first reading finds the pull requests settled
+LEAD_S = 60  # from that reading to the first change
+DELAY_MAX_S = 120.0
 BOUNDS: Bounds = {
+    "GitHub: latest event, s": (("github", "delay_s"), DELAY_MAX_S, DELAY_MAX_S, False),
+    "GitLab: latest event, s": (("gitlab", "delay_s"), DELAY_MAX_S, DELAY_MAX_S, False),
     "50: CPU, % of a core": (("50", "cpu_percent"), 1.0, 1.0, False),
     "50: between polls, MiB": (("50", "memory_mib"), 15.0, 15.0, False),
     "500: CPU, times that of 50": (("cpu_ratio",), 10.0, 10.0, False),
@@ -38,12 +48,12 @@ def read_resident_mib():
 
 def store_records(folder, forge, count):
     """Open that many pull requests, whose checks passed a day ago. Return their forge's plan."""
-    from corral.runner.follow import news
-    from corral.runner.follow.orders import Order, Subject
+    from corral.runner.follow import event_rules
     from corral.runner.follow.poll_main import run_poll
-    from corral.runner.follow.records import Address, Followed
-    from corral.runner.follow.shelf import Shelf
-    from corral.runner.follow.views import Depth
+    from corral.runner.follow.poll_messages import PollRequest, PollTarget
+    from corral.runner.follow.record_store import RecordStore
+    from corral.runner.follow.records import Address, PullRecord
+    from corral.runner.follow.snapshots import ReadDepth
     from corral.runner.forge.tokens import build_routes
 
     commit = forge.add_commit("corral/1", {"file": "new"})
@@ -53,16 +63,22 @@ def store_records(folder, forge, count):
         forge.add_pull(f"corral/{number}", body="A description. " * 100)
     plan = ForgePlan(variable="T", kind=forge.kind, url=forge.url, repository=forge.repository)
     route = build_routes({"shop": plan}, {"T": forge.token})["shop"]
-    order = Order(route, [Subject(1, None, Depth.ALL)], requests_max=100)
-    view = asyncio.run(run_poll(order)).views[1]._replace(base_commit=forge.read_branch("main"))
-    shelf = Shelf(folder / f"channels/pulls-{AGENT}/a2a", spool=None)
-    address = Address("shared", channel="chat", is_persons=True)
+    poll_request = PollRequest(route, [PollTarget(1, None, ReadDepth.ALL)], requests_max=100)
+    snapshot = (
+        asyncio.run(run_poll(poll_request))
+        .snapshots[1]
+        ._replace(base_commit=forge.read_branch("main"))
+    )
+    store = RecordStore(folder / f"channels/pulls-{AGENT}/a2a", spool=None)
+    address = Address("shared", channel="chat", is_from_person=True)
     for one in forge.pulls:
-        pull = view.status.pull._replace(number=one.number, branch=one.branch, updated=one.updated)
-        seen = view._replace(status=view.status._replace(pull=pull))
-        record = Followed("shop", forge.repository, one.number, one.branch, pull.url, address, 0)
+        pull = snapshot.status.pull._replace(
+            number=one.number, branch=one.branch, updated=one.updated
+        )
+        seen = snapshot._replace(status=snapshot.status._replace(pull=pull))
+        record = PullRecord("shop", forge.repository, one.number, one.branch, pull.url, address, 0)
         record = record._replace(skips_past=True, read_ms=wall_ms())
-        shelf.save(news.observe(record, seen, wall_ms() - 86_400_000))
+        store.save(event_rules.apply_snapshot(record, seen, wall_ms() - 86_400_000))
     (folder / "token").write_text(f"T={forge.token}\n")
     return plan
 
@@ -79,14 +95,14 @@ async def start_runner(runner, forges):
 
 async def time_polls(runner, rounds):
     """Return each poll's CPU time and the interval after it."""
-    from corral.runner.follow import allowance
+    from corral.runner.follow import request_budget
 
     follower = runner._starter._pools["a2a"].follower
     await follower.close()  # its own timer
     runner.list_missing()  # as at a runner's start, this reads the token
     (poller,) = follower._pollers.values()
     now_ms = wall_ms()
-    allowance.wall_ms = lambda: now_ms
+    request_budget.wall_ms = lambda: now_ms
     polls = []
     for _ in range(WARM_UP_POLLS + rounds):
         started_ms = wall_ms()
@@ -132,18 +148,72 @@ def measure(count, rounds):
     return figures
 
 
+async def time_changes(folder, forge):
+    """Follow pull requests with a runner's own timers and processes, while they all change."""
+    from tests.harness.forge.waves import DUE_S, INTERVAL_S, Waves
+
+    waves = Waves(forge, CHANGING_COUNT)
+    (folder / "token").write_text(f"T={forge.token}\n")
+    plan = ForgePlan(variable="T", kind=forge.kind, url=forge.url, repository=forge.repository)
+    await asyncio.sleep(FORGE_LAG_S)
+    runner = Runner(folder)
+    await start_runner(runner, {"shop": plan})
+    runner.list_missing()  # as at a runner's start, this reads the token
+    follower = runner._starter._pools["a2a"].follower
+    waves.follow(follower._store)
+    started_s = time.monotonic()
+    follower._poll_soon("shop")
+    await asyncio.sleep(LEAD_S)
+    for index, change in enumerate(DUE_S):
+        await asyncio.sleep(INTERVAL_S if index else 0)
+        waves.change_all(change)
+    while not waves.is_all_told and waves.find_longest_delay_s() < 2 * DELAY_MAX_S:  # noqa: ASYNC110
+        await asyncio.sleep(1)
+    await runner.stop()
+    figures = {
+        "delay_s": waves.find_longest_delay_s(),
+        "requests": len(forge.requests),
+        "seconds": time.monotonic() - started_s,
+    }
+    if forge.limiter:
+        figures["counted_requests"] = forge.limiter.used.total()
+    return figures
+
+
+def measure_changes(kind):
+    from tests.harness.forge.mocks import GitHubMock, GitLabMock
+    from tests.harness.forge.rate_limiter import RateLimiter
+
+    mock = GitHubMock if kind == "github" else GitLabMock
+    with tempfile.TemporaryDirectory() as name, mock(Path(name, "forge")) as forge:
+        forge.limiter = RateLimiter(5000, 3600) if kind == "github" else None
+        return asyncio.run(time_changes(Path(name), forge))
+
+
 def show(figures):
     for count in COUNTS:
         print(f"{count} pull requests: {listed(figures[str(count)])}")
+    for kind in CHANGING_FORGES:
+        if kind in figures:
+            print(f"{CHANGING_COUNT} that change, {kind}: {listed(figures[kind])}")
     show_bounds(figures["bounds"])
 
 
 def main():
     parser = make_parser("follow", __doc__)
-    parser.add_argument("--quick", action="store_true", help="5 polls instead of 15")
+    parser.add_argument(
+        "--quick", action="store_true", help="5 polls instead of 15, and no changes"
+    )
     given = parser.parse_args()
     figures = {str(count): measure(count, 5 if given.quick else 15) for count in COUNTS}
     figures["cpu_ratio"] = figures["500"]["cpu_percent"] / figures["50"]["cpu_percent"]
+    if given.quick:
+        figures["left_to_full_run"] = ["how soon changes are told"]
+    else:
+        context = multiprocessing.get_context("spawn")
+        with ProcessPoolExecutor(len(CHANGING_FORGES), context) as executor:
+            results = executor.map(measure_changes, CHANGING_FORGES)
+            figures |= zip(CHANGING_FORGES, results, strict=True)
     figures["bounds"] = judged(figures, BOUNDS)
     return finish(given, figures, show)
 

@@ -1,4 +1,4 @@
-"""Compare an isolated sandbox with a plain one: its start, first token, download and push."""
+"""Compare an isolated sandbox with a plain one: start, first token, download, push and counting."""
 
 import json
 import os
@@ -12,6 +12,7 @@ from pathlib import Path
 
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from tests.bench.counting import measure_counting
 from tests.bench.figures import take_median
 from tests.bench.pushes import measure_pushes
 from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
@@ -23,6 +24,10 @@ BOUNDS: Bounds = {
     "download, MB/s": (("isolated", "download_mb_s"), 100.0, 100.0, True),
     "100 MB push, times direct": (("push", "ratio"), 1.3, 1.3, False),
     "proxy's growth in it, MiB": (("push", "growth_mib"), 10.0, 10.0, False),
+    "counting: token, ms more": (("counting", "token_ms_more"), 1.0, 1.0, False),
+    "counting: CPU, times": (("counting", "cpu_ratio"), 1.1, 1.1, False),
+    "counting: 100 MB, MiB more": (("counting", "growth_mib"), 2.0, 2.0, False),
+    "counting: idle, MiB more": (("counting", "idle_mib"), 2.0, 2.0, False),
 }
 MEGABYTE = bytes(1_000_000)
 CLIENT = """
@@ -103,7 +108,7 @@ def measure(rounds, home):
 
 
 def show(figures):
-    for side in ("plain", "isolated", "push"):
+    for side in ("plain", "isolated", "push", "counting"):
         print(f"{side:<10}{listed(figures[side])}")
     show_bounds(figures["bounds"])
 
@@ -115,6 +120,7 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         figures = measure(7 if given.quick else 21, Path(folder, "home"))
         figures["push"] = measure_pushes(3 if given.quick else 7, Path(folder))
+        figures["counting"] = measure_counting(7 if given.quick else 21, Path(folder))
     figures["bounds"] = judged(figures, BOUNDS)
     return finish(given, figures, show)
 

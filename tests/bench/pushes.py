@@ -30,7 +30,9 @@ def time_push(home, forge, network):
         variable="T", kind=forge.kind, url=forge.url, repository=forge.repository, remotes=(url,)
     )
     route = build_routes({"shop": plan}, {"T": forge.token})["shop"]
-    route |= {"branch": "corral/1", "journal": str(forge.folder / "journal")}
+    route |= {"branch": "corral/1", "search_path": os.defpath}
+    for name in ("journal", "home", "chat_mark", "sightings"):
+        route[name] = str(forge.folder / name)
     if network is None:
         url = url.replace("://", f"://{forge.git_user}:{forge.token}@")
     sandbox = Sandbox(SandboxPlan(home=home, user_home=Path.home(), network=network))

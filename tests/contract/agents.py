@@ -8,12 +8,11 @@ import uuid
 from pathlib import Path
 
 from corral.local.stack.cowboy import RUNNER
-from corral.local.stack.topology import IMPORT_ROOT
 from corral.runner.sandbox.confinement import SandboxPlan
 from tests.contract.kit import AGENT, PAIRS, House
 
 PATIENCE_S = 90
-SCRIPTED_AGENT = IMPORT_ROOT / "corral/local/testing/acp_scripted.py"  # its import takes seconds
+SCRIPTED_AGENT = Path(__file__).parents[1] / "harness/agents/acp_scripted.py"  # slow to import
 
 
 def scripted(state, **settings):

@@ -97,8 +97,8 @@ class House(Streams):
         self.base = deployment.base
         self.server = deployment.server
         self.supervisor = deployment.supervisor
-        if suites.current() == "quick":  # the other suites start each process from scratch
-            self.supervisor.spawner = shared_server().spawn
+        forks = shared_server()
+        self.supervisor.spawner = forks.spawn if suites.current() == "quick" else forks.spawn_first
         self._inside: asyncio.Task[None] | None = None
 
     def _edit(self, sources: dict[str, Any]) -> None:
@@ -187,7 +187,9 @@ class House(Streams):
         credential = self.topology.rendered["identities"][identity]["credential"]
         environment["COWBOY_REDIS_PASSWORD_FILE"] = str(self.topology.credential_file(credential))
         environment |= laid_over
-        argv = (sys.executable, "-m", "corral.cowboy.main", *arguments)
+        argv = (*shared_server().command("cowboy"), *arguments)
+        if "run" in arguments:  # the test is about a start
+            argv = (sys.executable, "-m", "corral.cowboy.main", *arguments)
         return await run_command(
             *argv, stdin=stdin, timeout_s=TIMEOUT_S, cwd=self.base, env=environment
         )

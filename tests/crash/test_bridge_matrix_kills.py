@@ -20,7 +20,7 @@ from corral.bridge import crashpoints
 from corral.bridge.domain import Reason
 from corral.bridge.ledger.database import Target
 from corral.bridge.matrix.messages import NOTICES
-from corral.local.say import Conversation, label
+from corral.local.saying.conversation import Conversation, label
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person, shown
 from corral.local.stack.bridge import AGENT as AGENT_PROCESS
@@ -30,6 +30,7 @@ from tests.harness import postgres
 from tests.harness.armed import read_hits
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.process import over
+from tests.harness.bridge.warm_stack import WarmStack
 
 TIMEOUT_S = 120.0
 LONG = "word " * 6_000  # two events
@@ -114,7 +115,7 @@ async def of_ghost(person: Person, room_id: str, ghost: str) -> list[dict[str, A
 @pytest.mark.timeout(900)
 async def test_the_room_shows_each_message_whole_and_once(folder: Path) -> None:
     ready_to_start()
-    async with BridgeStack(Options(folder / "stack", settings=SETTINGS)) as stack:
+    async with WarmStack(Options(folder / "stack", settings=SETTINGS)) as stack:
         killed = Killed(stack)
         await stack.start(POSTGRES, SYNAPSE, AGENT_PROCESS, BRIDGE)
         person = await stack.person()

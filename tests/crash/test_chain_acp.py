@@ -16,8 +16,8 @@ from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import BRIDGE, ghost_of
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from corral.local.stack.gateway import GATEWAY, SOURCE
-from corral.local.testing import acp_scripted
 from tests.contract.agents import lines
+from tests.harness.agents import acp_scripted
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import NioPerson, ok, shown
 from tests.harness.chain.stack import AGENT, PATIENCE_S, ChainStack

@@ -48,7 +48,16 @@ from tests.harness.chain.checker import (
     wait_until_idle,
 )
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
-from tests.harness.inbound.boundaries import ACP, FETCHED, HANDED_OVER, LATE, MOVES, PROJECTS, VOICE
+from tests.harness.inbound.boundaries import (
+    ACP,
+    FETCHED,
+    HANDED_OVER,
+    KEPT_FILES,
+    LATE,
+    MOVES,
+    PROJECTS,
+    VOICE,
+)
 
 
 @dataclass(frozen=True)
@@ -163,7 +172,7 @@ KILLS = (
 # What one mention does not pass, and where it is killed at instead.
 ELSEWHERE = {
     **dict.fromkeys(
-        (*PROJECTS, FETCHED, HANDED_OVER, *MOVES),
+        (*PROJECTS, FETCHED, HANDED_OVER, *MOVES, *KEPT_FILES),
         "of an ACP agent's project: test_project_kills.py",
     ),
     **dict.fromkeys(ACP, "of an ACP agent: test_acp_kills.py"),

@@ -40,7 +40,7 @@ MUTATIONS = (
     Mutation(5, 12, "may_retry = self._plan.auto_continue", "may_retry = False"),
     Mutation(5, 5, "return reset + AFTER_RESET", "return now + AFTER_RESET"),
     Mutation(6, 15, "The model is unavailable", "Usage limit reached"),
-    Mutation(7, 1, "[*returned.reported, *found.conditions]", "returned.reported", PULLS),
+    Mutation(7, 1, "[*released.reported, *pending.conditions]", "released.reported", PULLS),
     Mutation(8, 1, "greatest(p.stopped_at, t.stopped_at)", "NULL::timestamptz", PULLS),
 )
 

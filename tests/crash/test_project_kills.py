@@ -9,7 +9,7 @@ from tests.contract.agents import AgentChannel, create_repository, git, house_wi
 from tests.crash.test_acp_kills import assert_one_reply_each, in_turn
 from tests.harness.agents.lab import write_script
 from tests.harness.armed import alive
-from tests.harness.inbound.boundaries import FETCHED, HANDED_OVER, MOVES, PROJECTS
+from tests.harness.inbound.boundaries import FETCHED, HANDED_OVER, KEPT_FILES, MOVES, PROJECTS
 
 COUNT = "ls -A ../../checkouts-*/* | grep -c 'shop\\|temporary'"
 INSPECT = f"sh cat report.md; git status --porcelain; {COUNT}"
@@ -64,6 +64,26 @@ async def test_the_runner_dies_during_a_hand_over(tmp_path):
         assert b"keeps the previous one's clone" in reply
         assert reply.endswith(b"changed")
         assert list(house.kills()) == [HANDED_OVER]
+        await assert_one_reply_each(house)
+
+
+@pytest.mark.parametrize("point", [*KEPT_FILES, "runner.acp.cloned"])
+async def test_the_runner_dies_while_ignored_files_are_kept_or_put_back(tmp_path, point):
+    projects = {"shop": create_repository(tmp_path / "shop", report="whole\n")}
+    (tmp_path / "shop/.git/info/exclude").write_text("out")
+    runner = scripted(tmp_path, projects=projects, default_project="shop", checkouts_max=1)
+    nth = 3 if point == "runner.acp.cloned" else 1  # after each chat's first clone
+    async with house_with(runner, {RUNNER: {0: (f"{point}:{nth}=self",)}}) as house:
+        await house.start()
+        night = AgentChannel(house)
+        other = AgentChannel(house)
+        await night.say("sh mkdir out; echo 42 >out/result.csv")
+        outcomes = [(await other.say("hello")).outcome, (await night.say("hello")).outcome]
+        assert outcomes.count("interrupted") == 1
+        for _ in range(2):
+            assert (await night.say("sh cat out/result.csv")).content.splitlines().count(b"42") == 1
+            assert b"result" not in (await other.say("sh ls -R")).content
+        assert list(house.kills()) == [point]
         await assert_one_reply_each(house)
 
 

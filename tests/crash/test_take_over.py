@@ -8,7 +8,7 @@ import pytest
 from corral.bridge import crashpoints
 from corral.bridge.account.claims import RECORD_TYPE
 from corral.bridge.account.problems import IN_USE, RESTORED_ELSEWHERE, TAKEN_OVER
-from corral.local.account_up import _fetch_json
+from corral.local.accounts.checks import _fetch_json
 from corral.local.servers import wait
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.supervisor import Service

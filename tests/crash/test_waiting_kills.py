@@ -9,9 +9,9 @@ from corral.bridge.ports import TaskState
 from corral.core.wire.waits import TEXTS, Wait
 from corral.gateway import crashpoints
 from corral.local.servers.wait import until_async, until_true
-from corral.local.testing import acp_scripted
 from tests.contract.kit import AGENT, PAIRS, House
 from tests.crash.test_gateway_kills import WAIT_S, message, running, starts, task_of
+from tests.harness.agents import acp_scripted
 from tests.harness.gateway_process import SOURCE, GatewayProcess
 
 pytestmark = pytest.mark.suite("ci")

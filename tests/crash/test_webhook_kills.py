@@ -11,10 +11,11 @@ from corral.bridge.ledger.database import Target, connection
 from corral.bridge.webhooks import crashpoints
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
-from corral.local.stack.bridge import PERSON, BridgeStack, Options, room_alias
+from corral.local.stack.bridge import PERSON, Options, room_alias
 from tests.crash.test_bridge_matrix_kills import TIMEOUT_S, Killed, folder, of_ghost  # noqa: F401
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.process import over
+from tests.harness.bridge.warm_stack import WarmStack
 from tests.harness.bridge.webhook_sender import sign, write_secret
 
 # Each point, and the result of the retry.
@@ -42,7 +43,7 @@ async def running(base, **changes):
         "webhooks": {"ci": hook | {"secret_file": write_secret(base)}},
         **changes,
     }
-    async with BridgeStack(Options(base / "stack", settings=settings)) as stack:
+    async with WarmStack(Options(base / "stack", settings=settings)) as stack:
         killed = Killed(stack)
         await stack.start()
         async with await stack.person() as person, aiohttp.ClientSession() as http:

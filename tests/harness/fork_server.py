@@ -8,7 +8,6 @@ process, and later its exit status. The demo and the disaster tests cover cold s
 import asyncio
 import atexit
 import ctypes
-import functools
 import gc
 import importlib
 import json
@@ -39,6 +38,7 @@ PROGRAMS = {
     "cowboy": "corral.cowboy.main",
     "tamq": "corral.tamq.main",
 }
+_NAMES = {module: program for program, module in PROGRAMS.items()}
 # Includes the modules that the commands import lazily.
 ALL_MODULES = (
     *COWBOY_MODULES, *PROGRAMS.values(), "asyncpg", "aiosqlite", "redis.asyncio",
@@ -93,24 +93,32 @@ class ForkServer:
         self.process.kill()
         self.process.wait()
 
+    def command(self, program: str) -> list[str]:
+        """Return a command line that runs one of `PROGRAMS`, with the arguments that follow."""
+        return [sys.executable, "-SEI", "-c", self._format_wrapper(program)]
+
+    def _format_wrapper(self, program: str) -> str:
+        return WRAPPER.format(python=sys.executable, program=program, address=self._address)
+
     def write_commands(self, folder: Path) -> Path:
         """Fill a folder for PATH with wrappers that have the commands' names."""
         folder.mkdir(parents=True)
         for program in PROGRAMS:
-            text = WRAPPER.format(python=sys.executable, program=program, address=self._address)
-            (folder / program).write_text(text, encoding="utf-8")
+            (folder / program).write_text(self._format_wrapper(program), encoding="utf-8")
             (folder / program).chmod(0o700)
         return folder
 
     async def spawn(
         self, argv: Sequence[str], environment: Mapping[str, str], directory: Path, log: Path
     ) -> Child | None:
-        """Start cowboy or the armed launcher. Return None for any other program."""
+        """Start one of `PROGRAMS` or the armed launcher. Return None for any other program."""
         match argv[1:]:
-            case ["-m", module, *arguments] if module == LAUNCHER:
+            case ["-m", module, *arguments] | ["-P", "-m", module, *arguments] if (
+                module == LAUNCHER
+            ):
                 program = LAUNCHER
-            case ["-P", "-m", "corral.cowboy.main", *arguments]:
-                program = "cowboy"
+            case ["-P", "-m", module, *arguments] if module in _NAMES:
+                program = _NAMES[module]
             case _:
                 return None
         connection = socket.socket(socket.AF_UNIX)
@@ -122,13 +130,25 @@ class ForkServer:
         writer.write(json.dumps(request).encode() + b"\n")
         return Child(int(await reader.readline()), reader, writer)
 
+    async def spawn_first(
+        self, argv: Sequence[str], environment: Mapping[str, str], directory: Path, log: Path
+    ) -> Child | None:
+        """Like `spawn`, but leave a restart and a sandboxed runner to a real start."""
+        has_run = os.access(log, os.F_OK)
+        if has_run or any(word.startswith("--sandbox") for word in argv):
+            return None
+        return await self.spawn(argv, environment, directory, log)
 
-@functools.cache
-def shared_server() -> ForkServer:
-    """Return this process's server, which outlives the event loops of its trials."""
-    server = ForkServer()
-    atexit.register(server.close)
-    return server
+
+_shared: dict[tuple[str, ...], ForkServer] = {}
+
+
+def shared_server(modules: tuple[str, ...] = COWBOY_MODULES) -> ForkServer:
+    """Return this process's server. Replace one that has died, for example with its thread."""
+    if modules not in _shared or _shared[modules].process.poll() is not None:
+        _shared[modules] = ForkServer(modules)
+        atexit.register(_shared[modules].close)
+    return _shared[modules]
 
 
 def _fork_tethered() -> int:

@@ -15,6 +15,7 @@ from corral.bridge import crashpoints
 from corral.bridge.ledger.database import Target, connection, migrate
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.local.servers.postgres import PostgresServer, find_postgres
+from tests.harness.cluster_template import copy_cluster
 
 # Empty every table of the ledger, except those that the migrations fill. TRUNCATE is slower.
 EMPTY = """SET LOCAL session_replication_role = replica; -- no foreign key checks
@@ -36,7 +37,9 @@ def server(major: int) -> Iterator[PostgresServer]:
     folder = Path(tempfile.mkdtemp(prefix="corral-pg-"))
     folder.chmod(0o755)
     try:
-        with PostgresServer(folder / "pg", find_postgres()[major], settings=FAST) as made:
+        made = PostgresServer(folder / "pg", find_postgres()[major], settings=FAST)
+        copy_cluster(made)
+        with made:
             yield made
     finally:
         shutil.rmtree(folder, ignore_errors=True)

@@ -14,7 +14,12 @@ from tests.lint import links, repository, rules
 pytestmark = pytest.mark.suite("ci")
 
 # Tests wait for a condition. These are no tests, but benchmarks and deliberately slow agents.
-MAY_SLEEP = ("tests/harness/a2a/fasta2a_agent.py", "tests/harness/a2a/sdk_agent.py", "tests/bench/")
+MAY_SLEEP = (
+    "tests/harness/a2a/fasta2a_agent.py",
+    "tests/harness/a2a/sdk_agent.py",
+    "tests/harness/agents/acp_scripted.py",
+    "tests/bench/",
+)
 
 # The modules that set up connections, and begin and end transactions.
 OWN_TRANSACTIONS = {

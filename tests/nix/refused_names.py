@@ -92,8 +92,8 @@ UNKNOWN = (
         "exec",
         exec_with("{ shell = true; }"),
         "agents.a.sources.s.runner.shell: unknown option; known here: "
-        "audio_max_s, command, environment, kind, output, redact_secrets, reply_max_bytes, "
-        "transcriber, transcriber_timeout_s, transcriber_variables, turn_timeout_s",
+        "audio_max_s, command, environment, kind, output, prices, redact_secrets, reply_max_bytes, "
+        "task_cost_max, transcriber, transcriber_timeout_s, transcriber_variables, turn_timeout_s",
     ),
     Refusal(
         "echo",

@@ -217,7 +217,7 @@ def test_packaged_wheels_are_the_pinned_ones():
 
 def test_the_apps_evaluate(pristine: Path, tmp_path: Path) -> None:
     """`nix flake check` of Debian's nix does not look at them."""
-    programs = {"demo": "corral-demo", "cowboy": "cowboy", "corral": "corral", "cli": "corral"}
+    programs = {"demo": "corral-demo", "cowboy": "cowboy", "cli": "corral"}
     for app, program in programs.items():
         wanted = f"path:.#apps.x86_64-linux.{app}.program"
         found = flake.run(pristine, tmp_path, "--raw", wanted, *flake.WITH_SHIM, command="eval")

@@ -11,7 +11,7 @@ import pytest
 
 from corral.core.redis.settings import RedisSettings
 from corral.gateway.settings import AgentEntry, GatewaySettings
-from corral.local.say_gateway import HOST_TOKEN_FILE
+from corral.local.saying.gateway import HOST_TOKEN_FILE
 from tests.nix import hosts, nix, options_page, refused_gateway, render, rendered_hosts, verify
 from tests.nix.render.outputs import BuildError
 
@@ -188,6 +188,7 @@ def test_every_setting_of_the_program_has_an_option() -> None:
         "kind",
         "missing_commands",
         "follows_pulls",
+        "issue_processes",
     } == set(AgentEntry.model_fields)
 
 

@@ -133,6 +133,7 @@ FULL = """{
           environment.K = "v"; turn_timeout_s = 30; reply_max_bytes = 100; redact_secrets = true;
           transcriber = [ "/bin/hear" ]; transcriber_variables = [ "K" ];
           transcriber_timeout_s = 20; audio_max_s = 60;
+          task_cost_max = 2.5; prices."m-1.5" = { input_mtok = 0; output_mtok = 0.5; };
         };
         client = { user = "gateway"; units = [ "a2a-gateway.service" ]; };
         ack = "reply"; on_interrupt = "hold"; progress = true; attachments_max_bytes = 0;
@@ -144,7 +145,7 @@ FULL = """{
         kind = "acp"; command = [ "x" ]; environment.K = "v"; permissions = "deny"; mode = "plan";
         turn_timeout_s = 1; reply_max_bytes = 2; approval_timeout_s = 3; processes_max = 4;
         idle_timeout_s = 5; working_directory = "/srv"; allow_always = true; modes = [ "ask" ];
-        auto_continue = true;
+        auto_continue = true; task_cost_max = 25; prices = { };
         background_timeout_s = 7; background_max = 0; shared_memory = false; checkouts_max = 3;
         transcriber = [ ]; transcriber_variables = [ "K" ];
         transcriber_timeout_s = 9; audio_max_s = 9;
@@ -204,6 +205,8 @@ def test_every_option_reaches_the_file(full: dict[str, Any]) -> None:
         "transcriber_variables": ["K"],
         "transcriber_timeout_s": 20,
         "audio_max_s": 60,
+        "task_cost_max": 2.5,
+        "prices": {"m-1.5": {"input_mtok": 0, "output_mtok": 0.5}},
         "environment": {"K": "v"},
         "turn_timeout_s": 30,
         "reply_max_bytes": 100,

@@ -4,6 +4,9 @@ import json
 
 import pytest
 
+from corral.cowboy.config import parse_sources
+from corral.cowboy.runner_plans import build_plans
+from corral.runner.spending.countable import find_bypass
 from tests.nix import hosts, nix
 from tests.nix.test_egress import evaluate
 
@@ -15,6 +18,10 @@ SHOP = """agents.b.sources.s = { };
 ISOLATED = f"{SHOP}; agents.b.isolate = true"
 TOKEN = "b.runner.projects.my-shop.tokenFile"
 EXPOSED = f"{TOKEN}: runs could read this token"
+CAPPED = """agents.b.sources.s = { };
+  agents.b.runner = { preset = "claude"; task_cost_max = 2.5; }"""
+KEYED = f'{CAPPED}; agents.b.isolate = true; agents.b.apis.anthropic.keyFile = "/run/key"'
+UNCOUNTED = "b.runner.task_cost_max: cannot be enforced:"
 
 
 def inspect(text, wanted):
@@ -71,6 +78,12 @@ def test_a_token_is_loaded_and_watched_but_not_shown():
         (f'{ISOLATED}; agents.b.sandbox.readable = [ "/run/token" ]', EXPOSED),
         (f'{ISOLATED}; agents.b.credentials.forge-token-my-shop = "/x"', f"{TOKEN}: needs the"),
         (ISOLATED.replace("path =", 'checkout = "shared"; path ='), f"{TOKEN}: needs checkout"),
+        (CAPPED, f"{UNCOUNTED} only the proxy of isolate"),
+        (f"{CAPPED}; agents.b.isolate = true", f"{UNCOUNTED} the agent has no API key"),
+        (
+            f'{KEYED}; agents.b.runner.environment.CLAUDE_CODE_USE_VERTEX = "1"',
+            f"{UNCOUNTED} with CLAUDE_CODE_USE_VERTEX",
+        ),
         (f'{ISOLATED}; agents.b.owner = "@a:b"', "b.owner: must write through"),
         (
             f'{ISOLATED}; agents.b.sources.t.runner = {{ kind = "tamq"; repo = "x"; }}',
@@ -98,3 +111,24 @@ def test_an_assertion_names_the_option(text, start):
 def test_a_bare_wildcard_and_a_token_in_the_store_are_refused(text):
     with pytest.raises(nix.NixError, match=r"(askableHosts|tokenFile).* is not of type"):
         evaluate(text)
+
+
+@pytest.mark.parametrize(
+    ("preset", "api"),
+    [("claude", "anthropic"), ("codex", "openai"), ("gemini", "gemini"), ("opencode", "openai")],
+)
+def test_the_runner_can_count_an_agent_with_an_api_proxy(preset, api):
+    prices = 'agents.b.runner.prices."m-1.5" = { input_mtok = 0; output_mtok = 0.5; }'
+    text = KEYED.replace("claude", preset).replace("anthropic", api)
+    host = inspect(
+        f"{text}; {prices}",
+        f"""{{
+          failed = {hosts.FAILED};
+          sources = config.environment.etc."cowboy/b/sources.json".source.text;
+          variables = config.systemd.services.cowboy-runner-b.environment;
+        }}""",
+    )
+    assert host["failed"] == []
+    plan = build_plans(parse_sources(host["sources"]), host["variables"])["s"]
+    assert (plan.task_cost_max, plan.prices["m-1.5"]["output_mtok"]) == (2.5, 0.5)
+    assert find_bypass(plan.command, plan.environment) == ""

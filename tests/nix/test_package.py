@@ -9,9 +9,7 @@ import tomllib
 
 import pytest
 
-from corral.cowboy.main import cli as cowboy_cli
 from corral.local.servers.wait import until
-from corral.main import cli as corral_cli
 from tests.harness.console import Console
 from tests.nix import hosts, nix
 from tests.vm.payload import WRAPPER
@@ -51,7 +49,8 @@ def pick(default, changed=""):
     ("default", "picked"), [("3.12", "3.12"), ("3.14", "3.14"), ("3.15", "3.15"), ("3.16", "3.14")]
 )
 def test_the_default_python_is_used_if_it_has_wheels(default, picked):
-    wheels = {"agent_client_protocol": "none", "vodozemac": f"cp{picked.replace('.', '')}"}
+    wheels = dict.fromkeys(("chardet", "genai_prices", "tinytag"), "none")
+    wheels["vodozemac"] = f"cp{picked.replace('.', '')}"
     assert pick(default) == {"python": picked, "wheels": wheels}
 
 
@@ -61,8 +60,29 @@ def test_a_wheel_replaces_each_library_that_is_old_new_broken_or_removed():
       pyte.meta.broken = true; cronsim.version = throw "removed";
     """
     assert set(pick("3.14", changed)["wheels"]) == {
-        *("mautrix", "mcp", "redis", "pyte", "cronsim", "agent_client_protocol", "vodozemac")
+        *("mautrix", "mcp", "redis", "pyte", "cronsim"),
+        *("chardet", "genai_prices", "tinytag", "vodozemac"),
     }
+
+
+@pytest.mark.parametrize(
+    ("added", "wheels"),
+    [("", ["httpx2", "httpcore2"]), ('httpx2 = packages.httpx // { version = "2.3"; };', [])],
+)
+def test_a_wheel_gets_further_wheels_only_where_nixpkgs_lacks_them(added, wheels):
+    text = f"""
+      let
+        packages = pkgs.python3Packages;
+        libraries = pkgs.callPackage {SERVICES}/python/libraries.nix {{
+          packages = packages // {{ {added} }};
+        }};
+        below = one:
+          lib.concatMap (need: [ need.src.pname ] ++ below need)
+            (lib.filter (need: need ? src) one.dependencies);
+      in
+      lib.concatMap below (lib.filter (one: one ? src) libraries.all)
+    """
+    assert hosts.one("[ ]", text) == wheels
 
 
 def read_package(attribute):
@@ -83,7 +103,7 @@ def test_only_upper_bounds_are_removed_and_each_such_library_is_checked(tmp_path
     assert "cryptography" in relaxed
     assert not relaxed & {"aiohttp", "pydantic", "mautrix", "mcp"}
     checked = re.findall(r"(?m)^def check_(\w+)", CHECK.read_text())
-    assert {name.replace("_", "-") for name in checked} == relaxed
+    assert {name.replace("_", "-") for name in checked} == relaxed | {"chardet", "genai-prices"}
 
 
 def test_the_builds_check_fails_if_a_library_has_changed(tmp_path):
@@ -96,28 +116,6 @@ def test_the_builds_check_fails_if_a_library_has_changed(tmp_path):
     done = subprocess.run(argv, env=env | {"PYTHONPATH": tmp_path}, capture_output=True, text=True)
     assert done.returncode != 0
     assert "cannot import name 'x509'" in done.stderr
-
-
-@pytest.mark.parametrize(
-    ("words", "program"),
-    [
-        ([], "servers"),
-        (["up", "a b"], "servers"),
-        (["turns", "list"], "cowboy"),
-        (["status"], "cowboy"),
-    ],
-)
-def test_nix_run_starts_corral_and_keeps_cowboys_own_commands(words, program):
-    app = f"pkgs.callPackage {SERVICES}/corral-app.nix"
-    text = hosts.one("[ ]", f'({app} {{ corral = "COWBOY"; callPackage = _: _: "SERVERS"; }}).text')
-    text = text.replace("COWBOY/bin/cowboy", "echo cowboy")
-    text = text.replace("SERVERS/bin/corral", "echo servers")
-    printed = subprocess.check_output(["bash", "-c", text, "corral", *words], text=True)
-    assert printed.split() == " ".join([program, *words]).split()
-    patterns = re.findall(r"(?m)^ *([a-z |-]+)\)$", re.sub(r"\\\n *", "", text))
-    own, shared = (set(pattern.split(" | ")) for pattern in patterns)
-    assert own == cowboy_cli.commands.keys() - corral_cli.commands.keys()
-    assert shared == cowboy_cli.commands.keys() & corral_cli.commands.keys()
 
 
 def install_program(tmp_path):
@@ -143,7 +141,9 @@ def test_the_test_guest_starts_programs_as_the_package_does(tmp_path):
 
 def test_the_packages_service_ignores_pythonpath_too(tmp_path):
     interpreter = install_program(tmp_path).read_text().splitlines()[0].removeprefix("#!").split()
-    code = "from corral.local.unit_file import *; print(format_unit(Path('/up'), bridge=False))"
+    code = (
+        "from corral.local.stack.unit_file import *; print(format_unit(Path('/up'), bridge=False))"
+    )
     unit = subprocess.check_output([*interpreter, "-c", code], text=True)
     assert re.search(r'(?m)^ExecStart=\S+ "?-I"? ', unit)
 

@@ -180,7 +180,7 @@ def test_a_part_that_is_off_leaves_nothing_in_the_others(found: dict[str, Any]) 
 
 def test_the_recommended_settings_are_those_of_corral_up_and_yield_to_the_hosts():
     names = ("order", "agent_share", "unprompted_budget")
-    of_up = {name: BRIDGE_DEFAULTS[name] for name in names} | {"merge_messages": True}
+    of_up = {name: BRIDGE_DEFAULTS[name] for name in (*names, "merge_messages")}
     budget = of_up["unprompted_budget"]
     changes = {
         "": {},

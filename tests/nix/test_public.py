@@ -21,6 +21,7 @@ WANTED = f"""{{
     locations = lib.mapAttrs (_: at: at.alias.text or at.return) site.locations;
   }}) config.services.nginx.virtualHosts;
   backup = config.environment.etc."corral/synapse.json".text or null;
+  homes = config.environment.etc."corral/homes.json".text or null;
   timers = lib.attrNames config.systemd.timers;
   bridge = config.environment.etc."a2a-bridge/settings.json".source.text;
 }}"""
@@ -108,6 +109,7 @@ def test_a_domain_gives_a_closed_homeserver_with_tls_encryption_and_backups(eval
     assert not [path for path in default["sites"][DOMAIN]["forwarded"] if "federation" in path]
     assert json.loads(default["bridge"])["encryption"]
     assert "corral-backup" in default["timers"]
+    assert [home["agent"] for home in json.loads(default["homes"])["homes"]] == ["scout"]
 
 
 def test_federation_registration_and_the_web_client_can_be_enabled(evaluated):

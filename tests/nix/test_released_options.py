@@ -1,10 +1,9 @@
-"""Every option of a release still exists, and accepts its old example and default."""
+"""Every option of release 0.10 still exists, and accepts its old example and default."""
 
 import json
 
 import pytest
 
-from tests.contract.compat.releases import RELEASES
 from tests.nix import hosts, nix
 
 pytestmark = pytest.mark.suite("ci")
@@ -22,9 +21,7 @@ ACCEPTED = """
 """
 
 
-@pytest.mark.suite("ci")
-@pytest.mark.parametrize("release", RELEASES)
-def test_released_options_are_accepted(release):
-    file = nix.SAMPLES / f"options-{release}.json"
+def test_released_options_are_accepted():
+    file = nix.SAMPLES / "options-0.10.json"
     accepted = hosts.one("[ ]", ACCEPTED.replace("FILE", str(file)))
     assert set(accepted) == set(json.loads(file.read_text()))

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from corral.local import service
+from corral.local.service import main as service
 
 
 @pytest.fixture

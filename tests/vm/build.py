@@ -32,7 +32,7 @@ def python_version(tree: Path) -> str:
 
 
 def make_environment(
-    tree: Path, prefix: str, requirements: Path, unused: Sequence[str] = ()
+    tree: Path, prefix: str, requirements: Sequence[Path], unused: Sequence[str] = ()
 ) -> None:
     """Install wheels for the guest's interpreter, using the host's pip and its configuration.
 
@@ -45,7 +45,8 @@ def make_environment(
     packages = venv / f"lib/python{version}/site-packages"
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-input", "--no-compile"]
     pip += ["--disable-pip-version-check", "--python-version", version, "--target", str(packages)]
-    pip += ["--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", str(requirements)]
+    pip += ["--no-deps", "--require-hashes", "--only-binary", ":all:"]
+    pip += [f"--requirement={file}" for file in requirements]
     step(pip, env=os.environ | {"PIP_USER": "0"})
     step(["rm", "-rf", *(path for pattern in ("bin", *unused) for path in packages.glob(pattern))])
     # The services cannot write there, so they would compile everything at each start.

@@ -26,7 +26,7 @@ from tests.vm.network import local_hosts
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 GUEST = HERE / "guest"
-REQUIREMENTS = ROOT / "python" / "requirements" / "runtime.txt"
+REQUIREMENTS = [ROOT / "python/requirements" / name for name in ("runtime.txt", "releases.txt")]
 PREFIX = "opt/corral"  # where the services' Python environment is, in the machine
 DISK_BYTES = 2 * 1024**3
 INODES = 100_000
@@ -79,7 +79,7 @@ def inputs_hash(release: Release) -> str:
     """A digest of all that an image is made from, but the versions that Debian has today."""
     digest = hashlib.sha256()
     modules = ("build.py", "cpio.py", "image.py", "kernel.py", "servers.py")
-    files = [*(HERE / name for name in modules), REQUIREMENTS, servers.REQUIREMENTS]
+    files = [*(HERE / name for name in modules), *REQUIREMENTS, servers.REQUIREMENTS]
     for file in [*files, *sorted(GUEST.iterdir())]:
         if file.is_file():
             digest.update(f"{file.name}\0{file.stat().st_mode & 0o111}\0".encode())

@@ -1,7 +1,6 @@
 # What test_isolated_night.py adds to readme-additions.nix. The test runs Gitea on port 3000.
 {
   services = {
-    corral.backup.includeHomes = true;
     cowboy = {
       drainOnSwitch = false; # spares the test five minutes
       hostServices.gitea.port = 3000;

@@ -35,7 +35,7 @@ shared_buffers = 16MB
 def install(tree: Path) -> None:
     """Puts both into the root folder of the machine, in which Debian's packages are."""
     _postgres(tree)
-    make_environment(tree, SYNAPSE, REQUIREMENTS, UNUSED)
+    make_environment(tree, SYNAPSE, [REQUIREMENTS], UNUSED)
     program = tree / SYNAPSE / "bin/synapse_homeserver"
     program.write_text(PROGRAM, encoding="ascii")
     program.chmod(0o755)

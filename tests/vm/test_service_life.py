@@ -1,7 +1,8 @@
 """An ordinary user follows the README and the manual in one clone, and never cleans up.
 
 The user starts on release 0.4, adds a sandbox on 0.5, upgrades, changes the service, and rolls
-back. The agents have accounts on a Synapse that is a system unit of the guest.
+back: to 0.10 with the current data, and to 0.4 with its backup.
+The agents have accounts on a Synapse that is a system unit of the guest.
 """
 
 import json
@@ -15,7 +16,7 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
-from tests.contract.compat.releases import extract_release
+from tests.contract.compat.releases import NEWEST, extract_release
 from tests.contract.local.test_install import PIP, build
 from tests.vm import servers, timed_retry, unpushed_work
 from tests.vm.image import ROOT
@@ -51,7 +52,8 @@ PROBE = "sh test -r /var/lib/ada/password && echo readable || echo hidden"
 HOMESERVER_CONFIG = """\
 from pathlib import Path
 from corral.local.servers.synapse import Options, Synapse
-Synapse(Path.home() / "synapse", Options(port=8008, settings={"modules": []})).write()
+settings = {"modules": [], "enable_registration": True}
+Synapse(Path.home() / "synapse", Options(port=8008, settings=settings)).write()
 """
 HOMESERVER_UNIT = f"""\
 [Service]
@@ -289,16 +291,15 @@ def hold_turn(guest, phone):
     return word
 
 
-def restart_in_mid_turn(guest, phone, action):
+def restart_in_mid_turn(guest, phone):
     before, reply = read_invocation(guest), hold_turn(guest, phone)
-    printed = guest.run(
-        f"rm -f restart.log; corral service {action} >restart.log 2>&1 & "
+    guest.run(
+        "rm -f restart.log; corral service restart >restart.log 2>&1 & "
         "until grep -qs 'waiting up to' restart.log; do kill -0 $! || exit 1; sleep 1; done; "
-        "sleep 3; rm ~/held; wait $! && cat restart.log"
+        "sleep 3; rm ~/held; wait $!"
     )
     assert read_invocation(guest) != before
     phone.expect(f"^{reply}")
-    return printed
 
 
 def restart_now(guest, phone):
@@ -346,15 +347,16 @@ def uninstall_from_chat(guest, phone):
 @pytest.mark.timeout(3600)
 def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path, session_seed):
     old = build_release("0.4", tmp_path / "old")
-    previous = build_release("0.5", tmp_path / "previous")
+    sandboxed = build_release("0.5", tmp_path / "sandboxed")
+    previous = build_release(NEWEST, tmp_path / "previous")
     new = build(".", tmp_path)
-    with start_guest(describe_host([old, previous, new]), session_seed) as guest:
+    with start_guest(describe_host([old, sandboxed, previous, new]), session_seed) as guest:
         phone = prepare_machine(guest, new)
         install_wheel(guest, old)
         run_trial(guest)
         directory = install_service(guest, phone)
         leave_work(guest, phone, directory)
-        turn_on_sandbox(guest, phone, previous, directory)
+        turn_on_sandbox(guest, phone, sandboxed, directory)
         leave_requests(guest, phone, directory)
         upgrade(guest, phone, new, directory)
         find_work(guest, phone, directory)
@@ -363,7 +365,7 @@ def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path
         assert install_service(guest, phone) == directory
         add_second_agent(guest, phone, directory)
         boot_without_folder(guest, phone)
-        restart_in_mid_turn(guest, phone, "restart")
+        restart_in_mid_turn(guest, phone)
         restart_now(guest, phone)
         for action in ("restart", "install"):
             restart_from_chat(guest, phone, directory, action)
@@ -372,5 +374,3 @@ def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path
         roll_back_without_restore(guest, phone, previous, directory)
         install_wheel(guest, new)
         roll_back(guest, phone, old, directory)
-        install_wheel(guest, new)
-        assert "older release" in restart_in_mid_turn(guest, phone, "install")

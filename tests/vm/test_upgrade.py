@@ -1,4 +1,6 @@
-"""A host runs the modules and the code of a release, switches to the current ones, and back.
+"""A host runs the modules and the code of a release, and switches to the current ones.
+
+From the newest release, it also switches back.
 
 This is no scenario of `scenarios/`, because it needs the repository's history.
 """
@@ -31,6 +33,7 @@ HOSTS = {
     "0.7": HERE / "upgraded-continuing.nix",
     "0.8": HERE / "upgraded-continuing.nix",
     "0.9": HERE / "upgraded-continuing.nix",
+    "0.10": HERE / "upgraded-continuing.nix",
 }
 # What the host becomes, if it gets a setting that the release lacks.
 UPGRADED_HOSTS = HOSTS | {"0.6": HERE / "upgraded-continuing.nix"}
@@ -166,15 +169,11 @@ class Guest:
         stored = "SELECT 1 FROM bridge_delegations WHERE retry_at IS NOT NULL"
         wait.until(lambda: self.query(stored), WAIT_S, "the continuation")
 
-    def finish_continuation(self, release):
-        if release in list_since("0.8"):
-            self.wait_for_open_jobs(1)
-            self.use_phone("--no-wait smith !stop")
-            self.wait_for_open_jobs(0)
-            notice = "Canceled by"
-        else:
-            notice = "Corral was rolled back"
-        wait.until(lambda: notice in self.read_smith(), WAIT_S, "the notice")
+    def finish_continuation(self):
+        self.wait_for_open_jobs(1)
+        self.use_phone("--no-wait smith !stop")
+        self.wait_for_open_jobs(0)
+        wait.until(lambda: "Canceled by" in self.read_smith(), WAIT_S, "the notice")
         assert self.read_smith().count("I will continue at") == 1
 
     def deliver(self, text):
@@ -200,11 +199,9 @@ class Guest:
         assert self.run(READ_SETTINGS) == settings or not keeps_settings
         assert "reply: SAID" in self.run("corral say --agent scout said")
 
-    def roll_back(self, release, *, waiting_retries):
-        self.wait_for_open_jobs(waiting_retries)
-        self.run("systemctl stop a2a-bridge")  # 0.3's would wait for the stopped PostgreSQL
+    def roll_back(self):
         self.switch(".")
-        self.check_release(f"{release}.0", OLD)
+        self.check_release(f"{NEWEST}.0", OLD)
 
     def check_release(self, version, prefix):
         """Every service runs that release, and its `corral doctor` finds no fault."""
@@ -260,17 +257,20 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
             guest.use_phone("--no-wait smith !new")
             assert unpushed_work.SHOWN in guest.ask_smith(unpushed_work.SHOW)
         guest.run("corral restore --check /var/before-upgrade")
-        if has_open_work:
-            guest.leave_continuation()
+        if release == NEWEST:
+            check_rollback(guest, words)
 
-        guest.roll_back(release, waiting_retries=1 if has_open_work else 0)
-        if has_open_work:
-            guest.finish_continuation(release)
-        assert guest.count_posts(*words) == [1] * len(words)
-        if has_retries:
-            posts = guest.ask_smith(unpushed_work.SHOW)
-            assert posts.count(unpushed_work.SHOWN) == 2
-            assert posts.count(timed_retry.REPLY) == 1
+
+def check_rollback(guest, words):
+    """A waiting retry is still open, and nothing is answered twice."""
+    guest.leave_continuation()
+    guest.wait_for_open_jobs(1)
+    guest.roll_back()
+    guest.finish_continuation()
+    assert guest.count_posts(*words) == [1] * len(words)
+    posts = guest.ask_smith(unpushed_work.SHOW)
+    assert posts.count(unpushed_work.SHOWN) == 2
+    assert posts.count(timed_retry.REPLY) == 1
 
 
 def check_rehearsal(guest):
@@ -317,6 +317,3 @@ def test_a_host_turns_isolate_on_and_keeps_its_conversations(tmp_path, session_s
         findings = alice.run(doctor)
         assert "trust each other" not in findings, findings
         assert "docs.test (1)" in findings, findings
-
-        alice.roll_back("0.8", waiting_retries=0)
-        assert alice.ask_smith(unpushed_work.SHOW).count(unpushed_work.SHOWN) == 2

@@ -85,8 +85,7 @@ def now() -> str:
 
 def write(folder: Path, manifest: Manifest) -> None:
     """Write the manifest atomically and durably."""
-    unused = set() if manifest.missing else {"missing"}  # release 0.6 refuses that key
-    text = manifest.model_dump_json(indent=1, exclude=unused).encode() + b"\n"
+    text = manifest.model_dump_json(indent=1).encode() + b"\n"
     digest = f"{hashlib.sha256(text).hexdigest()}  {FILE}\n".encode()
     for name, content in ((DIGEST, digest), (FILE, text)):
         partial = folder / f".{name}.partial"

@@ -11,6 +11,7 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 MEASURES: Final = ("runs", "run_time_s", "cost")
+START_MEASURES: Final = ("run_time_s", "cost")  # for an admitted job, whose run is reserved
 ANY: Final = "*"  # the name of a budget for everybody who has none of their own
 
 
@@ -146,6 +147,11 @@ class Spending:
             if any(name in measures for name in exhausted):
                 return account[0]
         return None
+
+    def find_overspent(self, accounts: Iterable[Account]) -> Scope | None:
+        """Return the scope of the first account whose running work must stop."""
+        stopping = [account for account in accounts if account[0] in (Scope.AGENT, Scope.SENDER)]
+        return self.find_exhausted(stopping, ("cost",))
 
     def add_run(self, accounts: Iterable[Account]) -> None:
         for account in accounts:

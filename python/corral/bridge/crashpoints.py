@@ -48,6 +48,16 @@ PULL_WRITTEN = register("pulls.event.written", "an event's row and job are not c
 PULL_ADMITTED = register("pulls.event.admitted", "an event's row, job and cursor are committed")
 PULL_DEFERRED = register("pulls.turn.deferred", "a follow-up turn waits behind an earlier one")
 PULL_STOPPED = register("pulls.stop.recorded", "follow-ups are stopped; background work is not")
+ISSUE_START_WRITTEN = register("issues.start.written", "a task's job is not committed yet")
+ISSUE_STARTED = register("issues.start.committed", "a task has its job, which is not claimed")
+ISSUE_END_WRITTEN = register("issues.end.written", "a task's end and summary are not committed yet")
+ISSUE_ENDED = register("issues.end.committed", "a task has ended; its summary is not sent")
+ISSUE_COMMAND_WRITTEN = register(
+    "issues.command.written", "a command's tasks are not committed yet"
+)
+ISSUE_COMMAND_COMMITTED = register("issues.command.committed", "tasks are accepted; no reply yet")
+COST_REPORTED = register("budgets.cost.reported", "a cost outside a turn is written; not committed")
+BUDGET_STOP = register("budgets.stop.queued", "a turn's stop is written; others' are not")
 PARTIAL_SENT = register("bridge.partial.sent", "the placeholder shows partial output")
 SCHEDULE_DUE = register("schedules.run.due", "an instant is due; nothing is written")
 SCHEDULE_WRITTEN = register("schedules.run.written", "a run or skip is written, but not committed")

@@ -65,7 +65,6 @@ from corral.bridge.origins import RULES_OF
 from corral.bridge.origins import Origin as Origin  # noqa: PLC0414  re-exported
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
-NUL_REPLACEMENT: Final = "�"
 POLL_FIRST_S: Final = 0.05
 POLL_SHARE: Final = 0.1  # of the time since the agent accepted the task
 POLL_MAX_S: Final = 15.0
@@ -75,7 +74,6 @@ AUTH_BUDGET_S: Final = 3600.0
 # Time limit for a room that refuses events while others work. Homeserver outages do not count.
 DELIVERY_BUDGET_S: Final = 24 * 3600.0
 CATCH_UP_MAX_S: Final = 86_400  # the highest `catch_up_age_max_s`
-SEARCH_AFTER_S: Final = 12 * 3600.0  # unused; releases 0.1 and 0.2 export it
 LIMITED_MAX_S: Final = 3600.0  # cap on a homeserver's rate-limit delay
 ERROR_CODE_MAX_CHARS: Final = 64
 QUIET_REPLY: Final = "NOTHING_TO_REPORT"

@@ -59,6 +59,11 @@ def pull_context(ghost: str, conversation: str) -> str:
     return hex_id("corral.bridge.pull-context/1", ghost, conversation)
 
 
+def issue_task(source: str, ghost: str, number: int) -> str:
+    """The task for one issue of a command or a label's event (32 hex digits)."""
+    return hex_id("corral.bridge.issue-task/1", source, ghost, str(number))
+
+
 def matrix_txn(stage: Stage, slot: int, job_id: str, ghost: str) -> str:
     """The Matrix transaction id of an outgoing event (64 hex digits).
 

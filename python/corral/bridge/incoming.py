@@ -96,6 +96,9 @@ class Mention:
     # The text that was last parsed, and the result.
     last_parse: tuple[str, Parsed] | None = field(default=None, compare=False, repr=False)
     unsent: tuple["Mention", ...] = ()  # of a retry: the messages that run after it
+    # Of a reply to a task's message: its row in `bridge_pulls` or `bridge_issues`.
+    pull: str | None = None
+    issue: str | None = None
     follows_ended_turn: bool = False  # by reply or thread; set only if its sender owes an answer
 
     @property
@@ -243,7 +246,11 @@ class NoticeKind(StrEnum):
     BEHIND_QUESTION = "behind_question"  # likewise
     OFFER = "offer"  # likewise; of `corral handoff`, for its sender's direct chat
     PULL_STOP = "pull_stop"  # likewise; the reply to a stop of a pull request's follow-ups
+    ISSUE_STOP = "issue_stop"  # likewise, of an issue task
+    STOP_ALL = "stop_all"  # likewise, to `!stop all`
+    TASKS_GO_ON = "tasks_go_on"  # likewise; a bare stop has left issue tasks alone
     PULLS = "pulls"
+    ISSUE = "issue"  # it holds its command until the tasks are accepted
     ALERT = "alert"  # likewise; it never expires
     # These end background work, and are posted only if there was some.
     END_LOOPS = "end_loops"  # after NEW or GUEST
@@ -255,7 +262,12 @@ class NoticeKind(StrEnum):
 
 RETRY_CONFIRMATIONS: Final = (NoticeKind.RETRY, NoticeKind.RETRY_PARTIAL)
 # The message that these reply to may also get the agent's reply.
-SIDE_NOTES: Final = (*RETRY_CONFIRMATIONS, NoticeKind.WITHDRAWN, NoticeKind.HOW_TO_STOP)
+SIDE_NOTES: Final = (
+    *RETRY_CONFIRMATIONS,
+    NoticeKind.WITHDRAWN,
+    NoticeKind.HOW_TO_STOP,
+    NoticeKind.TASKS_GO_ON,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,11 +283,11 @@ class RoomNotice:
     thread_root: str | None = None
     context_key: str | None = None  # the context that NEW resets or MOVED carries over
     position: int = 0
-    command: Mention | None = field(default=None, repr=False)  # that SCHEDULE applies
+    command: Mention | None = field(default=None, repr=False)  # of SCHEDULE or ISSUE
     edited_ms: int | None = None  # set if `command` comes from an edit of this time
     by_power: bool = False  # the sender's power level allows pausing other people's schedules
     named_jobs: tuple[str, ...] = ()  # its text is followed by a list of their messages
-    refers_to: str | None = None  # the event that a bare `!now` or a PULL_STOP replies to
+    refers_to: str | None = None  # the event that a bare `!now` or a task's stop replies to
     body: str | None = None  # its Markdown, which must not repeat anybody's text
     any_agent: bool = False  # its message named none of the room's several agents
 

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from corral.bridge.intake.background.notices import WorkNotices
 from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.command_replies import AgentProfile
+from corral.bridge.intake.issue_command import IssueCommand
 from corral.bridge.intake.pull_overview import PullOverview
 from corral.bridge.intake.room_notices import RoomNotices
 from corral.bridge.limits import Policy
@@ -31,6 +32,9 @@ def build_notices(
         queries=queries, client=rooms, policy=policy, names=names, is_admin=is_admin
     )
     notices.pulls = PullOverview(queries=queries, directory=directory, policy=policy, names=names)
+    notices.issue_command = IssueCommand(
+        queries=queries, directory=directory, policy=policy, names=names
+    )
     return notices
 
 

@@ -20,6 +20,13 @@ class Origin(StrEnum):
     WEBHOOK = "webhook"
     LATE = "late"  # output that an agent sent after its turn
     PULL = "pull"  # a follow-up turn on a pull request, or a retry of one
+    ISSUE = "issue"  # an issue task from `!issue`, or a retry of one
+    LABEL = "label"  # likewise, from a label on the forge
+
+
+ISSUE_ORIGINS: Final = (Origin.ISSUE, Origin.LABEL)
+# Their jobs have no message, and keep their own conversation. As `bridge_is_forge_work` has them.
+FORGE_ORIGINS: Final = (Origin.PULL, *ISSUE_ORIGINS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,6 +34,7 @@ class OriginRules:
     """In `payer` and `header`, `{owner}` is the job's owner and `{name}` its origin's name."""
 
     has_event: bool = False  # a Matrix message started it, and its posts reply to that
+    is_prompted: bool = False  # a person asked for it, so `unprompted_budget` does not apply
     can_wait: bool = False  # it is offered again, so it also waits while people fill the queue
     queue_headroom: int = 0  # places beyond each queue limit
     payer: str | None = "{owner}"  # None: no budget refuses it, because its work is done
@@ -41,7 +49,7 @@ class OriginRules:
         if self.payer is None:
             return []
         payer = self.payer.format(owner=owner or "", name=name)
-        return accounts_of(ghost, payer, unprompted=not self.has_event)
+        return accounts_of(ghost, payer, unprompted=not self.is_prompted)
 
     def fits(self, open_jobs: int, unprompted: int, capacity: int) -> bool:
         """Whether a queue takes another job. `unprompted` of its open jobs have no message."""
@@ -59,7 +67,7 @@ class OriginRules:
 
 # The stored function `bridge_payer` charges usage to the same payers.
 RULES_OF: Final[Mapping[str, OriginRules]] = {
-    Origin.MESSAGE: OriginRules(has_event=True, may_schedule=True),
+    Origin.MESSAGE: OriginRules(has_event=True, is_prompted=True, may_schedule=True),
     Origin.SCHEDULE: OriginRules(
         can_wait=True, acts_for_owner=True, header="Schedule {name}:", needs_reply=True
     ),
@@ -70,5 +78,15 @@ RULES_OF: Final[Mapping[str, OriginRules]] = {
         acts_for_owner=True,
         header="Pull request {name}:",
         needs_reply=True,
+    ),
+    Origin.ISSUE: OriginRules(
+        is_prompted=True,
+        can_wait=True,
+        acts_for_owner=True,
+        header="Issue {name}:",
+        needs_reply=True,
+    ),
+    Origin.LABEL: OriginRules(
+        can_wait=True, acts_for_owner=True, header="Issue {name}:", needs_reply=True
     ),
 }

@@ -13,6 +13,9 @@ from typing import Any, Final, Protocol
 from corral.core.chat.commands import AgentKind
 from corral.core.wire.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
 from corral.core.wire.chats import Chat
+from corral.core.wire.costs import TaskCost
+from corral.core.wire.issues import LabelEvent
+from corral.core.wire.issues import Result as IssueResult
 from corral.core.wire.pulls import PullEvent
 from corral.core.wire.status_facts import Failure, Todo
 from corral.core.wire.waits import Wait
@@ -53,14 +56,17 @@ class TaskView:
     notice: str = ""  # the outcome, if `text` is the server's notice and not the agent's words
     cost: float = 0.0  # so far, if the agent reports it
     cost_pending: bool = False  # the task has ended, but its cost is still to come
+    task_cost: TaskCost | None = None  # with its retries and own turns; it replaces `cost`
     asks_approval: bool = field(default=False, compare=False)  # for a tool, if that is known
     wait: Wait | None = None  # why its turn has not started, if the agent says so
     actions: str = ""  # what a cancelled turn had done, likewise
-    failure: Failure | None = None  # what `notice` says; older gateways give only its text
+    is_unstarted: bool = False  # it is known to have been cancelled before anything ran
+    failure: Failure | None = None  # what `notice` says; up to release 0.5, only a text was stored
     todo: Todo | None = None
     reports_progress: bool | None = None  # None: the agent does not say
     own_turns: int = 0  # of late output: the turns that its agent has started by itself
     auto_continue: bool = False  # the agent says that it has this setting
+    issue_result: IssueResult | None = None
     approval_id: str | None = field(default=None, compare=False)  # stays after an unclear answer
 
 
@@ -192,11 +198,13 @@ class Card:
     wait_timeout_s: float | None = field(default=None, compare=False)
     steering: bool = field(default=False, compare=False)  # it honours `Chat.steer`
     late_output: bool = field(default=False, compare=False)
-    has_commands: bool = field(default=False, compare=False)  # see `core.wire.commands`
     declared_kind: AgentKind | None = field(default=None, compare=False)
     missing_commands: tuple[str, ...] = field(default=(), compare=False)
     has_background_work: bool = field(default=False, compare=False)  # see `core.wire.work`
     follows_pulls: bool = field(default=False, compare=False)  # see `core.wire.pulls`
+    # Its `processes_max`, if it takes issue tasks; see `core.wire.issues`.
+    issue_processes: int = field(default=0, compare=False)
+    is_outdated_gateway: bool = field(default=False, compare=False)  # it gets no new request
 
     @property
     def agent_kind(self) -> AgentKind | None:
@@ -254,6 +262,9 @@ class LateTask:
     user: str
     pull_event: PullEvent | None = None
     pull_notice: str = ""  # that event's text
+    label_event: LabelEvent | None = None
+    label_notice: str = ""  # likewise
+    cost_report: TaskCost | None = None  # if it carries nothing else
 
 
 class LateOutput(Protocol):

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
-from corral.bridge import ids
+from corral.bridge import ids, periodic
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.account.ownership import Ownership
 from corral.bridge.account.service import AccountIntake, locate_homeserver, record_accounts
 from corral.bridge.account.session import Account, open_accounts
+from corral.bridge.alerts.lost_access import LostAccess
 from corral.bridge.alerts.operator_room import OperatorRoom
 from corral.bridge.alerts.outages import Outages
 from corral.bridge.alerts.probes import Probes
@@ -59,6 +60,7 @@ from corral.bridge.notice_setup import build_notices, make_power_check
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
 from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.declared import DeclaredSchedules
+from corral.bridge.scheduler.issues import IssueScheduler
 from corral.bridge.scheduler.left_chats import LeftChats
 from corral.bridge.scheduler.loop import Scheduler
 from corral.bridge.settings import BridgeSettings
@@ -67,6 +69,7 @@ from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.bridge.worker.homeserver import Homeserver
+from corral.bridge.worker.label_owners import LabelOwners
 from corral.bridge.worker.late_output import LateWatcher
 from corral.bridge.worker_options import agent_targets, job_policy
 from corral.core import logs
@@ -178,8 +181,7 @@ class Bridge:
         self._ledger: Ledger | None = None
         self._encryption: Encryption | None = None
         self._coordinator: Coordinator | None = None
-        self._open_by_default = False
-        self._access = settings.intake_policy()  # until the ledger's defaults are known
+        self._access = settings.intake_policy()  # until the ledger's users are known
         self._users = users(settings)
         self._card_prompt_limits: dict[str, int] = {}
         rules = settings.room_rules()
@@ -212,12 +214,6 @@ class Bridge:
         if settings.encryption_key is not None:
             ids.FINGERPRINT_KEY.set(settings.encryption_key.get_secret_value().encode())
         await self._migrate()
-        if self._open_by_default and settings.unset_access:
-            _log.warning(
-                "access is open to users of any server",
-                code="access_open",
-                hint=f"set {' and '.join(settings.unset_access)}",
-            )
         admission = LedgerAdmission(
             self.target,
             settings.limits,
@@ -255,7 +251,7 @@ class Bridge:
                     counts=self.counts,
                 )
                 intake, loops = self._build_intake(admission, ledger, rooms, directory, agents)
-                loops.append(self._build_late_watcher(ledger, agents))
+                loops.append(self._build_late_watcher(ledger, agents, rooms, directory))
                 app = self._build_application(intake, ledger, rooms, directory)
                 async with self._serve_webhooks(ledger, rooms, directory) as upkeep:
                     with contextlib.closing(activity):
@@ -342,6 +338,19 @@ class Bridge:
             loops.append(lambda: left.run(active))
         return loops
 
+    def _build_issue_scheduler(self, notices: RoomNotices, agents: HttpAgents) -> Loop:
+        settings = self.settings
+        scheduler = IssueScheduler(
+            ledger=notices.ledger,
+            agents=agents,
+            ghosts=settings.agents,
+            limits=settings.limits,
+            concurrency=settings.concurrency,
+            order_per_conversation=settings.order == "conversation",
+            noticed=notices.wake.set,
+        )
+        return lambda: scheduler.run(self.replica.active)
+
     def _build_watchers(self, notices: RoomNotices, intake: server.Intake) -> list[Loop]:
         """Alerts are kept by the process that accepts transactions."""
         settings = self.settings
@@ -349,7 +358,8 @@ class Bridge:
         ledger = notices.ledger
         client = notices.client
         directory = notices.directory
-        loops: list[Loop] = []
+        lost_access = LostAccess(settings, ledger, directory)
+        loops: list[Loop] = [lambda: periodic.retry(lost_access.report, Backoff(1, 60))]
         if settings.operator:
             room = OperatorRoom(settings.operator, ledger, client, directory, self._accounts)
             probes = Probes(
@@ -373,10 +383,18 @@ class Bridge:
             problems.append("ghost_not_ours")
         return problems
 
-    def _build_late_watcher(self, ledger: Ledger, agents: HttpAgents) -> Loop:
+    def _build_late_watcher(
+        self, ledger: Ledger, agents: HttpAgents, rooms: MatrixRooms, directory: RoomDirectory
+    ) -> Loop:
         settings = self.settings
         refusal = self._access.access_refusal
-        watcher = LateWatcher(ledger, agents, settings.limits, refusal, self.counts)
+        owners = LabelOwners(
+            defaults={agent: settings.find_only_person(agent) for agent in settings.agents},
+            resolve_room=functools.partial(resolve_room, rooms, directory),
+            refusal=refusal,
+            plain_direct_chats=settings.plain_direct_chats,
+        )
+        watcher = LateWatcher(ledger, agents, settings.limits, refusal, self.counts, owners)
         # A guess from the settings. The watcher fetches the cards of these agents at once.
         gateways = {
             key
@@ -433,6 +451,7 @@ class Bridge:
         else:
             loops += self._build_catch_up(rooms, intake, joining)
         loops += self._build_scheduler(notices, addressing, admission)
+        loops.append(self._build_issue_scheduler(notices, agents))
         loops += self._build_watchers(notices, intake)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))
@@ -542,15 +561,9 @@ class Bridge:
                         await database.execute(restores.SQL["detect"])
                         async with database.transaction():  # before intake, which may stop them
                             await automatic_retries.adopt_schedules(database)
-                        self._open_by_default = await database.fetchval(
-                            conversations.SQL["open_by_default"]
-                        )
-                        bridged = await database.fetchval(conversations.SQL["admits_bridged"])
                 await declared.purge_removal_notices(self.target, self.settings.agents)
                 known = await declared.read_users(self.target)
                 self._access = self.settings.intake_policy(
-                    open_by_default=self._open_by_default,
-                    admits_bridged=bridged,
                     created_users=[user_id for user_id, created in known.items() if created],
                 )
                 await check_sessions(self.target)

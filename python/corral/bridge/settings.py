@@ -255,7 +255,7 @@ class BridgeSettings(ServiceSettings):
     exclude_bridged_users: bool | None = Field(
         default=None,
         description="People on bridged networks need their own entry in `allowed_senders`; "
-        "`@*:server_name` is not enough. Unset: yes, unless release 0.1 or 0.2 created the ledger.",
+        "`@*:server_name` is not enough. Unset: yes.",
     )
     bridged_users: tuple[str, ...] = Field(
         default=tuple(f"@{network}_*" for network in NETWORKS),
@@ -434,6 +434,18 @@ class BridgeSettings(ServiceSettings):
         named = [pattern for pattern in patterns if "*" not in pattern]
         return [user for user in named if for_all.allows(user) and for_agent.allows(user)]
 
+    def find_only_person(self, agent: str) -> str | None:
+        """Return the one person who may use the agent. Without any list, that is the operator."""
+        lists = [one for one in (self.allowed_senders, self.agents[agent].allowed_senders) if one]
+        people = []
+        if any("*" not in "".join(patterns) for patterns in lists):
+            people = self.list_people(agent)
+        elif not lists and self.declared_users is not None:
+            people = [f"@{localpart}:{self.server_name}" for localpart in self.declared_users]
+        elif not lists and self.operator and self.operator.startswith("@"):
+            people = [self.operator]
+        return people[0] if len(people) == 1 else None
+
     @property
     def appservice_url(self) -> str:
         return self.url or f"http://{self.listen_host}:{self.listen_port}"
@@ -510,16 +522,8 @@ class BridgeSettings(ServiceSettings):
         names = ("allowed_senders", "allowed_inviters")
         return [name for name in names if name not in self.model_fields_set]
 
-    def intake_policy(
-        self,
-        *,
-        open_by_default: bool = False,
-        admits_bridged: bool = False,
-        created_users: Iterable[str] = (),
-    ) -> Policy:
-        """`open_by_default`: unset lists allow everybody, as on a ledger of the first release."""
-        # The unset lists that default to the users of our own server.
-        restricted = [] if open_by_default else self.unset_access
+    def intake_policy(self, *, created_users: Iterable[str] = ()) -> Policy:
+        restricted = self.unset_access  # these lists default to the users of our own server
         local = f"@*:{self.server_name}"
         agents = self.agents.items()
         senders = (local,) if "allowed_senders" in restricted else ()
@@ -540,7 +544,7 @@ class BridgeSettings(ServiceSettings):
                 key: AllowList(agent.allowed_inviters or inviters) for key, agent in agents
             },
             default_inviters=AllowList(inviters),
-            bridged=self._bridged_users() if self.excludes_bridged(admits_bridged) else None,
+            bridged=None if self.exclude_bridged_users is False else self._bridged_users(),
             removed_users=self._find_removed_users(created_users),
             removed_agents=frozenset(self.removed_ghosts),
         )
@@ -550,12 +554,6 @@ class BridgeSettings(ServiceSettings):
             return frozenset()
         declared = {f"@{localpart}:{self.server_name}" for localpart in self.declared_users}
         return frozenset(created_users) - declared
-
-    def excludes_bridged(self, ledger_admits: bool) -> bool:
-        """The setting decides. If it is unset, the ledger's default applies."""
-        if self.exclude_bridged_users is None:
-            return not ledger_admits
-        return self.exclude_bridged_users
 
     def _bridged_users(self) -> BridgedUsers:
         listed = {}

@@ -1,1 +1,1 @@
-"""The built-in chat agent. It needs only the standard library."""
+"""The built-in chat agent. It starts with only the standard library."""

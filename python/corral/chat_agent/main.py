@@ -5,7 +5,7 @@ becomes the reply. Each conversation has its own $CORRAL_CHANNEL_DIR and runs on
 the history needs no lock. After a non-zero exit the sender gets the `corral-cause:` line, and the
 operator finds the rest of standard error in `corral trace`.
 
-Saved deployments run this file by its path, so it and all that it imports need only the standard
+Saved deployments run this file by its path with `python -IS`, so its imports need only the standard
 library. To start your own agent, copy it, run it with Corral's Python, and read from `main` up.
 """
 
@@ -23,7 +23,7 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -33,24 +33,10 @@ from urllib.parse import urlsplit
 if not __package__ and Path(__file__).resolve().match("corral/chat_agent/main.py"):
     sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # run by its path, with -IS
 
-from corral.chat_agent.charsets import decode_text  # noqa: F401  released here
 from corral.chat_agent.commands import run_command
 from corral.chat_agent.dates import add_date, describe_today
-from corral.chat_agent.history import (
-    HISTORY_MAX_CHARS,  # noqa: F401  released here
-    Exchange,
-    describe_loss,
-    drop_files,
-    find_files,
-    trim,
-)
-from corral.chat_agent.message import (
-    PICTURE_MAX_BYTES,  # noqa: F401  released here
-    TEXT_FILE_MAX_BYTES,  # noqa: F401  released here
-    Content,
-    Message,
-    read_message,
-)
+from corral.chat_agent.history import Exchange, describe_loss, drop_files, find_files, trim
+from corral.chat_agent.message import Content, Message, read_message
 from corral.chat_agent.overflow import attach_overflow, close_fence
 from corral.chat_agent.reasoning import remove_reasoning
 from corral.chat_agent.tokens import count_cached, count_tokens_min, is_context_size
@@ -634,27 +620,6 @@ def run_turn(options: argparse.Namespace, prompt: str) -> str:
         exchange["reply"] = text
     save(path, kept)
     return text
-
-
-@contextlib.contextmanager
-def _raising_network_errors() -> Iterator[None]:
-    """Callers of `complete` and `reply` catch urllib's errors."""
-    try:
-        yield
-    except ChatError as error:
-        raise (error.__cause__ or error) from None
-
-
-def complete(options: argparse.Namespace, history: list[Exchange], prompt: str) -> str:
-    """Return one reply to a history of the caller's. `options` has `url`, `model` and `system`."""
-    with _raising_network_errors():
-        return converse(Model(options), list(history), Message(prompt))[0]
-
-
-def reply(options: argparse.Namespace, prompt: str) -> str:
-    """Run a turn from another program."""
-    with _raising_network_errors():
-        return run_turn(options, prompt)
 
 
 def _time_out(*_: object) -> NoReturn:

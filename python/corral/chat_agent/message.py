@@ -2,38 +2,28 @@
 
 import base64
 import os
-import re
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from corral.chat_agent.charsets import (
-    decode_text,
-    is_binary,
-    is_encoding_unsure,
-    name_guessed_encoding,
-)
+from corral.chat_agent.charsets import decode_text
+from corral.core.images import find_image_type
 from corral.core.text import sanitise_file_name
 
 TEXT_FILE_MAX_BYTES = 256 * 1024
 PICTURE_MAX_BYTES = 8 * 1024 * 1024
 
-UNSURE_NOTE = (
-    "(I am unsure of the encoding of `{}`, so I may have misread some letters. "
-    "Save it as UTF-8 and send it again.)"
+# Every guess is reported: in short files, the confidence does not tell right from wrong.
+_GUESS_NOTE_FOR_SENDER = (
+    "(`{}` is not UTF-8, so I guessed its encoding: {}. "
+    "If letters are wrong, save it as UTF-8 and send it again.)"
 )
-
-_GUESS_NOTE = (
+_GUESS_NOTE_FOR_MODEL = (
     "[{} is not UTF-8. Its encoding is a guess ({}), so non-ASCII letters and symbols may be "
     "wrongly decoded. Say so if your answer depends on them.]"
 )
 
 Content = str | list[dict[str, Any]]
-
-_PICTURE = re.compile(
-    rb"(?P<png>\x89PNG\r\n)|(?P<jpeg>\xff\xd8\xff)|(?P<gif>GIF8[79]a)|(?P<webp>RIFF.{4}WEBP)",
-    re.DOTALL,
-)
 
 
 @dataclass
@@ -46,30 +36,25 @@ class Message:
     pictures: dict[str, str] = field(default_factory=dict)  # data URLs
     unread: dict[str, str] = field(default_factory=dict)  # the reasons
     may_be_unseen: bool = False  # the server may have dropped the pictures
-    unsure: list[str] = field(default_factory=list)  # the texts that look wrongly decoded
     guessed: dict[str, str] = field(default_factory=dict)  # the texts' encodings, if guessed
 
     def add_file(self, path: Path) -> None:
         with path.open("rb") as file:
             data = file.read(PICTURE_MAX_BYTES + 1)
-        picture = _PICTURE.match(data)
-        if picture and len(data) > PICTURE_MAX_BYTES:
+        image_type = find_image_type(data)
+        if image_type and len(data) > PICTURE_MAX_BYTES:
             self.unread[path.name] = f"it is larger than {PICTURE_MAX_BYTES // 1024**2} MiB"
-        elif picture:
+        elif image_type:
             encoded = base64.b64encode(data).decode()
-            self.pictures[path.name] = f"data:image/{picture.lastgroup};base64,{encoded}"
-        elif (text := decode_text(data)) is None and is_binary(data):
+            self.pictures[path.name] = f"data:{image_type};base64,{encoded}"
+        elif (decoded := decode_text(data)) is None:
             self.unread[path.name] = "I understand only text files, and PNG, JPEG, GIF and WebP"
-        elif text is None:
-            self.unread[path.name] = "its encoding is unknown; save it as UTF-8 and send it again"
         elif len(data) > TEXT_FILE_MAX_BYTES:
             self.unread[path.name] = f"it is larger than {TEXT_FILE_MAX_BYTES // 1024} KiB"
         else:
-            self.texts[path.name] = text
-            if encoding := name_guessed_encoding(data):
-                self.guessed[path.name] = encoding
-            if is_encoding_unsure(data):
-                self.unsure.append(path.name)
+            self.texts[path.name] = decoded.text
+            if decoded.guess:
+                self.guessed[path.name] = decoded.guess
 
     def drop_pictures(self, reason: str) -> None:
         self.unread |= dict.fromkeys(self.pictures, reason)
@@ -87,7 +72,8 @@ class Message:
         parts = [f"Message from {self.sender}:\n{self.prompt}" if self.sender else self.prompt]
         for name, text in self.texts.items():
             parts.append(f"[Attached file {name}]\n{text}\n[End of {name}]")
-        parts += [_GUESS_NOTE.format(name, encoding) for name, encoding in self.guessed.items()]
+        for name, encoding in self.guessed.items():
+            parts.append(_GUESS_NOTE_FOR_MODEL.format(name, encoding))
         parts += [f"[Attached picture {name}. {about_pictures}]" for name in self.pictures]
         parts += [f"[You cannot see the attached {name}. Do not guess.]" for name in self.unread]
         return "\n\n".join(part for part in parts if part)
@@ -98,8 +84,10 @@ class Message:
         return [{"type": "text", "text": text}, *parts] if parts else text
 
     def list_notes(self) -> list[str]:
-        unread = [f"(I cannot read `{name}`: {reason}.)" for name, reason in self.unread.items()]
-        return unread + [UNSURE_NOTE.format(name) for name in self.unsure]
+        notes = [f"(I cannot read `{name}`: {reason}.)" for name, reason in self.unread.items()]
+        for name, encoding in self.guessed.items():
+            notes.append(_GUESS_NOTE_FOR_SENDER.format(name, encoding))
+        return notes
 
 
 def read_message(prompt: str) -> Message:

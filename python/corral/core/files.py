@@ -3,7 +3,6 @@
 Errors name the file and the cause. They never quote a value.
 """
 
-import codecs
 import contextlib
 import json
 import os
@@ -18,13 +17,6 @@ from corral.core.errors import ConfigError
 FILE_MAX_BYTES: Final = 1_048_576
 # Stripped from both ends of a secret. The NixOS modules' scripts strip the same characters.
 PADDING: Final = " \t\r\n"
-# UTF-32 comes first because its little-endian mark starts with UTF-16's.
-_WIDE_MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _SAVE_AS_UTF8: Final = "save the file as UTF-8"
 _MISTAKES: Final = {
     "a Markdown code fence": "^```",
@@ -45,14 +37,18 @@ class FileError(ConfigError):
         self.problem = problem
 
 
+def find_encoding(data: bytes) -> str:
+    """Return the encoding that a file's byte order mark names, or else UTF-8.
+
+    `json` also guesses from leading NUL bytes. A damaged file has those too, so that is ignored.
+    """
+    encoding = json.detect_encoding(data)
+    return encoding if encoding in {"utf-16", "utf-32"} else "utf-8"
+
+
 def decode(data: bytes, errors: str = "strict", *, keep_newlines: bool = False) -> str:
     """Decode text, drop its byte order mark and convert line endings to LF."""
-    encoding = "utf-8"
-    for mark, name in _WIDE_MARKS:
-        if data.startswith(mark) and data != mark:
-            encoding = name
-            break
-    text = data.decode(encoding, errors).removeprefix("\ufeff")
+    text = data.decode(find_encoding(data), errors).removeprefix("\ufeff")
     if keep_newlines:
         return text
     return text.replace("\r\n", "\n").replace("\r", "\n")
@@ -98,9 +94,9 @@ def read_toml(path: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[str, Any]:
     return _parse_object(path, read_text(path, max_bytes), toml=True)
 
 
-def read_config(path: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[str, Any]:
+def read_config(path: Path) -> dict[str, Any]:
     """Read a TOML or JSON object. If the suffix names neither, a leading `{` means JSON."""
-    text = read_text(path, max_bytes)
+    text = read_text(path)
     suffix = path.suffix.lower()
     braced = text.lstrip().startswith("{")
     if suffix in {".yaml", ".yml"} and not braced:

@@ -2,19 +2,21 @@
 
 Parsing is strict. An unknown or repeated key, a wrong type or a value out of range is an error that
 starts with the key's path (`sources.a2a.read_count: …`). Models are immutable.
+A field with a `Flag` is also an option of `corral up`.
 """
 
-import json
 import os
 import re
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
+from corral.core.flag import Flag
 from corral.core.system import sockets
 from corral.core.wire import attachments
+from corral.cowboy.label_settings import IssueLabel, IssueOwner
 from corral.cowboy.strictjson import KeyPathError, Problem, RefusedError, parse, read_text
 from corral.runner.protocol.names import DEFAULT_PROJECT, NAME_PART, NAME_PATTERN, is_name
 
@@ -26,7 +28,6 @@ OUTBOX_GROUP = "source"  # the outbox reader's group; not configurable
 SOURCES_MAX = 64
 # A prompt or a reply travels base64-encoded in one runner frame of at most 16 MiB.
 PAYLOAD_CEILING_BYTES = 8 * 1024 * 1024
-BACKGROUND_TIMEOUT_MAX_S = 604_800
 ENVIRONMENT_MAX = 128
 ARGUMENTS_MAX = 256
 ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux allows 128 KiB per string
@@ -36,8 +37,8 @@ WAKE_CONTENT_MAX_BYTES = 7 * 1024
 SESSION_REPLY_MAX_BYTES = 512 * 1024
 
 # Variables that the runner sets itself cannot be configured.
-_ENVIRONMENT_PATTERN = r"^(?!CORRAL_|TRACEPARENT$)[A-Za-z_][A-Za-z0-9_]{0,127}$"
-_PROGRAM_PATTERN = r"^(/|[^/]+$)"
+ENVIRONMENT_PATTERN = r"^(?!CORRAL_|TRACEPARENT$)[A-Za-z_][A-Za-z0-9_]{0,127}$"
+PROGRAM_PATTERN = r"^(/|[^/]+$)"
 _NO_NUL_PATTERN = r"^[^\u0000]*$"
 
 
@@ -60,7 +61,7 @@ def _no_nul(value: str) -> str:
 
 
 def _environment_name(value: str) -> str:
-    if re.fullmatch(_ENVIRONMENT_PATTERN, value) is None or value.endswith("\n"):
+    if re.fullmatch(ENVIRONMENT_PATTERN, value) is None or value.endswith("\n"):
         raise ValueError("invalid or reserved variable name (the runner sets CORRAL_*)")
     return value
 
@@ -86,7 +87,7 @@ def _inner_path(value: str) -> str:
 
 
 def _command(value: tuple[str, ...]) -> tuple[str, ...]:
-    if value and re.match(_PROGRAM_PATTERN, value[0]) is None:
+    if value and re.match(PROGRAM_PATTERN, value[0]) is None:
         raise KeyPathError(("0",), "must be an absolute path, or a name to look up in PATH")
     return value
 
@@ -109,6 +110,7 @@ _Transcriber = Annotated[
         description="Command that gets an audio file's path as its last argument, and prints the "
         "text. An empty list says that the agent reads audio files itself."
     ),
+    Flag("--transcriber", "for voice notes; gets a path", metavar="COMMAND"),
 ]
 _TranscriberVariables = Annotated[
     tuple[Text, ...],
@@ -142,6 +144,38 @@ class _Model(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
 
 
+class ModelPrice(_Model):
+    """A model's prices, in USD for a million tokens."""
+
+    input_mtok: float = Field(ge=0, le=1_000_000, description="Input that is not cached.")
+    output_mtok: float = Field(ge=0, le=1_000_000, description="Output, with reasoning.")
+    cache_read_mtok: float | None = Field(
+        default=None, ge=0, le=1_000_000, description="Cached input; null for `input_mtok`."
+    )
+    cache_write_mtok: float | None = Field(
+        default=None,
+        ge=0,
+        le=1_000_000,
+        description="Input that is written to the cache; null for `input_mtok`.",
+    )
+
+
+_TaskCostMax = Annotated[
+    float | None,
+    Field(
+        ge=0.001,
+        le=1_000_000,
+        description="A task is stopped at this estimated cost, in USD. Needs `isolate` and an API "
+        "key.",
+    ),
+    Flag("--task-cost-max", "stop a task at this cost; needs --isolate", metavar="USD"),
+]
+_Prices = Annotated[
+    dict[Text, ModelPrice],
+    Field(max_length=256, description="Prices that replace the list prices, by model name."),
+]
+
+
 class ExecRunner(_Model):
     """Runs a program per turn: prompt on standard input, reply on standard output, no shell."""
 
@@ -164,6 +198,8 @@ class ExecRunner(_Model):
     redact_secrets: bool = Field(
         default=False, description="Replace the program's credentials in its reply and files."
     )
+    task_cost_max: _TaskCostMax = None
+    prices: _Prices = Field(default_factory=dict)
     transcriber: _Transcriber = None
     transcriber_variables: _TranscriberVariables = ()
     transcriber_timeout_s: _TranscriberTimeout = 180
@@ -205,7 +241,7 @@ class McpServer(_Model):
         is_stdio = self.type == "stdio"
         if self.type is not None and is_stdio != is_local:
             raise KeyPathError(("type",), "stdio needs command; http and sse need url")
-        if self.command and re.match(_PROGRAM_PATTERN, self.command) is None:
+        if self.command and re.match(PROGRAM_PATTERN, self.command) is None:
             raise KeyPathError(("command",), "must be an absolute path, or a name in PATH")
         if self.url and not self.url.startswith(("http://", "https://")):
             raise KeyPathError(("url",), "must start with http:// or https://")
@@ -240,28 +276,55 @@ class Project(_Model):
         description="A bash file, absolute or relative to `path`, that is sourced before the agent "
         "starts.",
     )
-    token_env: EnvironmentName | None = Field(
+    token_env: Annotated[
+        EnvironmentName | None,
+        Flag(
+            "--project-token",
+            "push and open pull requests with this token, which it never gets; needs --isolate",
+            metavar="NAME=VARIABLE",
+        ),
+    ] = Field(
         default=None,
         description="The variable with a token for pushes and pull requests, which the agent "
         "never gets. Needs `isolate`.",
     )
-    forge: Literal["github", "gitlab", "gitea"] | None = Field(
-        default=None, description="For a token on your own server. Forgejo is `gitea`."
-    )
-    forge_url: Text = Field(
-        default="", description="That server's web address, if the remote does not tell."
-    )
-    follow: Literal["notify", "fix", "off"] = Field(
+    forge: Annotated[
+        Literal["github", "gitlab", "gitea"] | None,
+        Flag(
+            "--project-forge",
+            "for a token on your own server: github, gitlab or gitea, which includes Forgejo",
+            metavar="NAME=KIND",
+        ),
+    ] = Field(default=None, description="For a token on your own server. Forgejo is `gitea`.")
+    forge_url: Annotated[
+        Text,
+        Flag(
+            "--project-forge-url",
+            "that server's web address, if the remote does not tell",
+            metavar="NAME=URL",
+        ),
+    ] = Field(default="", description="That server's web address, if the remote does not tell.")
+    follow: Annotated[
+        Literal["notify", "fix", "off"],
+        Flag(
+            "--follow",
+            "what its pull requests' failures, conflicts and reviews cause; default: notify",
+        ),
+    ] = Field(
         default="notify",
         description="With a token: what a failed check, a conflict or a review of its pull "
         "requests causes. With `fix`, everybody who may write the repository can start turns.",
     )
+    issue_label: IssueLabel = ""
+    issue_owner: IssueOwner = ""
 
     @model_validator(mode="after")
     def _check_clone_settings(self) -> Self:
         for key in ("base_branch", "copy_ignored", "token_env"):
             if getattr(self, key) and self.checkout == "shared":
                 raise KeyPathError((key,), 'needs checkout = "clone"')
+        if self.issue_label and not self.token_env:
+            raise KeyPathError(("issue_label",), "needs token_env")
         return self
 
 
@@ -281,7 +344,9 @@ class AcpRunner(_Model):
     reply_max_bytes: int = Field(
         default=65_536, ge=1, le=PAYLOAD_CEILING_BYTES, description="A longer reply becomes a file."
     )
-    permissions: Literal["ask", "deny", "allow"] = Field(
+    permissions: Annotated[
+        Literal["ask", "deny", "allow"], Flag("--permissions", "for ACP tool calls (default: ask)")
+    ] = Field(
         default="ask", description="Ask the sender about each permission request, or decide all."
     )
     approval_timeout_s: int = Field(
@@ -293,10 +358,12 @@ class AcpRunner(_Model):
     idle_timeout_s: int = Field(
         default=600, ge=1, le=86_400, description="An idle agent process is stopped after this."
     )
-    background_timeout_s: int = Field(
+    background_timeout_s: Annotated[
+        int, Flag("--background-timeout", "stop ACP background work after this", metavar="S")
+    ] = Field(
         default=14_400,
         ge=1,
-        le=BACKGROUND_TIMEOUT_MAX_S,
+        le=604_800,
         description="With `late_output`: background work is stopped this long after the last turn.",
     )
     background_max: int = Field(
@@ -305,21 +372,27 @@ class AcpRunner(_Model):
         le=256,
         description="With `late_output`: processes with background work, beyond `processes_max`.",
     )
-    mode: Text | None = Field(
+    mode: Annotated[
+        Text | None, Flag("--mode", "the ACP agent's mode, such as Claude's auto", metavar="NAME")
+    ] = Field(
         default=None, description="ACP session mode to select; null keeps the agent's default."
     )
     working_directory: Annotated[Text, AfterValidator(_absolute_path)] | None = Field(
         default=None, description="Absolute path; null gives each channel its own directory."
     )
-    allow_always: bool = Field(
-        default=False, description='Let a sender answer "always" to a permission request.'
-    )
-    auto_continue: bool = Field(
+    allow_always: Annotated[
+        bool, Flag("--allow-always", 'let a sender answer "always" to a tool call')
+    ] = Field(default=False, description='Let a sender answer "always" to a permission request.')
+    auto_continue: Annotated[
+        bool, Flag("--auto-continue", "continue after a limit, outage or kill")
+    ] = Field(
         default=False,
         description="Let the bridge retry a request by itself: after a limit, an outage of "
         "the model's server, or a kill or restart while no tool call runs.",
     )
-    modes: tuple[Text, ...] = Field(
+    modes: Annotated[
+        tuple[Text, ...], Flag("--allow-mode", "permit this `!mode`; repeatable", metavar="ID")
+    ] = Field(
         default=("plan", "read-only"),
         max_length=64,
         description="Modes that a sender may choose with `!mode`, besides the session's own.",
@@ -335,7 +408,9 @@ class AcpRunner(_Model):
     projects: dict[Name, Project] = Field(
         default_factory=dict, max_length=64, description="Projects that senders may choose."
     )
-    default_project: Name | None = Field(
+    default_project: Annotated[
+        Name | None, Flag("--default-project", "where new conversations start", metavar="NAME")
+    ] = Field(
         default=None,
         description="Project of a new conversation; null starts it in `working_directory`.",
     )
@@ -345,11 +420,15 @@ class AcpRunner(_Model):
         le=10_000,
         description="Clones at one time. The longest unused one without work makes room.",
     )
-    shared_memory: bool | None = Field(
+    shared_memory: Annotated[
+        bool | None, Flag("--shared-memory", "let it keep notes across conversations")
+    ] = Field(
         default=None,
         description="Whether the agent may keep notes for its other conversations; null leaves "
         "that to the agent.",
     )
+    task_cost_max: _TaskCostMax = None
+    prices: _Prices = Field(default_factory=dict)
     transcriber: _Transcriber = None
     transcriber_variables: _TranscriberVariables = ()
     transcriber_timeout_s: _TranscriberTimeout = 180
@@ -479,7 +558,9 @@ class SourceConfig(_Model):
     progress: bool = Field(
         default=False, description="Add an `acp` runner's progress to the outbox."
     )
-    late_output: bool = Field(
+    late_output: Annotated[
+        bool, Flag("--late-output", "also without --bridge, let it post unasked")
+    ] = Field(
         default=False,
         description="Add posts, and an `acp` agent's output between turns, to the outbox.",
     )
@@ -609,46 +690,3 @@ def load_sources(path: Path, *, agent: str | None = None) -> SourcesFile:
 def parse_sources(text: str) -> SourcesFile:
     """Validate the text of a `sources.json`. Raises like `load_sources`, without a file name."""
     return parse(SourcesFile, text, unions=(("sources", "*", "runner"),))
-
-
-def json_schema() -> dict[str, Any]:
-    """The JSON Schema of the file, as published in docs/reference/sources.schema.json.
-
-    It cannot express cross-key rules, such as derived names or the ordering of limits.
-    """
-    schema = SourcesFile.model_json_schema()
-    _close_keys(schema["properties"]["sources"], NAME_PATTERN)
-    for name in ("ExecRunner", "AcpRunner"):
-        runner = schema["$defs"][name]["properties"]
-        _close_keys(runner["environment"], _ENVIRONMENT_PATTERN)
-        runner["command"]["prefixItems"] = [{"pattern": _PROGRAM_PATTERN}]
-    _close_keys(schema["$defs"]["AcpRunner"]["properties"]["projects"], NAME_PATTERN)
-    untitled: dict[str, Any] = _without_titles(schema)
-    return {
-        "$schema": "https://json-schema.org/draft/2020-12/schema",
-        "title": "sources.json of cowboy",
-        **untitled,
-    }
-
-
-def schema_text() -> str:
-    """The published text of `json_schema`."""
-    return json.dumps(json_schema(), indent=2, ensure_ascii=False) + "\n"
-
-
-def _close_keys(table: dict[str, Any], pattern: str) -> None:
-    """Restrict an object's keys to `pattern`, the same way for every pydantic version."""
-    for values in table.pop("patternProperties", {}).values():
-        table["additionalProperties"] = values
-    table["propertyNames"] = {"pattern": pattern}
-
-
-def _without_titles(part: Any) -> Any:
-    """Drop the titles that pydantic generates from field names."""
-    if isinstance(part, dict):
-        return {
-            key: _without_titles(value)
-            for key, value in part.items()
-            if not (key == "title" and isinstance(value, str))
-        }
-    return [_without_titles(item) for item in part] if isinstance(part, list) else part

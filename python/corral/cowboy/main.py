@@ -16,18 +16,21 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from corral import __version__
-from corral.core.cli import defer_garbage_collection, log_level_option
+from corral.core.cli import (
+    EXIT_UNHEALTHY,
+    Output,
+    defer_garbage_collection,
+    json_option,
+    log_level_option,
+)
 from corral.core.diagnosis.queries import add_query_commands
 from corral.core.errors import UsageError
 from corral.core.imports import hide_module
 from corral.cowboy.cli.command_table import CommandTable
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
-    EXIT_UNHEALTHY,
     EntryGroup,
-    Output,
     agent_argument,
-    json_option,
     request_daemon,
     settings_of_host,
     source_argument,
@@ -391,7 +394,7 @@ def schema() -> None:
     Example:
       cowboy schema > sources.schema.json
     """
-    from corral.cowboy.config import schema_text
+    from corral.cowboy.config_schema import schema_text
 
     click.echo(schema_text(), nl=False)
 

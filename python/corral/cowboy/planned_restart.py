@@ -12,10 +12,8 @@ from typing import Final
 
 from corral.core.clock import mono_s
 from corral.core.control_socket import ask
-from corral.core.errors import CorralError, UsageError
+from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.system.procfs import read_stat
-from corral.cowboy.domain import State, parse_turn_id
-from corral.runner.protocol.names import session_id
 
 WAIT_MAX_S: Final = 300
 POLL_S: Final = 0.5
@@ -30,9 +28,7 @@ class _Daemon:
     agent: str
     socket: Path
     caller: str | None
-    report: Callable[[str], None]
     reached_at_s: float
-    can_drain: bool = True
     error: CorralError | None = None
     running: int = 0
 
@@ -45,7 +41,7 @@ class _Daemon:
 
     def poll(self, lease_s: float) -> None:
         try:
-            self.running = self._renew(lease_s) if self.can_drain else self._count_started()
+            self.running = self._renew(lease_s)
         except CorralError as error:
             self.error = error
         else:
@@ -58,23 +54,9 @@ class _Daemon:
         try:
             return int(ask(self.socket, request, REQUEST_TIMEOUT_S)["running"])
         except CorralError as error:
-            if error.code != UsageError.code:  # an older daemon rejects the unknown op
-                raise
-        self.can_drain = False
-        self.report(f"{self.agent} runs an older release, which keeps starting turns")
-        return self._count_started()
-
-    def _count_started(self) -> int:
-        """For the daemons of release 0.4 and earlier."""
-        request = {"op": "turns", "state": State.DISPATCHED}
-        count = 0
-        for turn in ask(self.socket, request, REQUEST_TIMEOUT_S)["turns"]:
-            _, source, _, _ = parse_turn_id(turn["turn_id"])
-            channel = turn["channel"] or ""
-            is_caller = session_id(self.agent, source, channel.encode()) == self.caller
-            if turn["started_at_ms"] is not None and not is_caller:
-                count += 1
-        return count
+            if error.code == UsageError.code:  # it does not know the request
+                raise UnavailableError("it runs an earlier release") from None
+            raise
 
 
 def drain_agents(
@@ -88,7 +70,7 @@ def drain_agents(
     caller = _find_calling_session()
     deadline_s = mono_s() + WAIT_MAX_S
     daemons = [
-        _Daemon(agent, socket, caller, report, mono_s())
+        _Daemon(agent, socket, caller, mono_s())
         for agent, socket in sockets.items()
         if os.access(socket, os.F_OK)
     ]

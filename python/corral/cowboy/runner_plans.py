@@ -98,4 +98,6 @@ def _build_plan(
         ),
         redact_secrets=runner.redact_secrets,
         voice=voice,
+        task_cost_max=runner.task_cost_max,
+        prices={model: price.model_dump() for model, price in runner.prices.items()},
     )

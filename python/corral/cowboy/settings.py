@@ -17,10 +17,6 @@ from corral.core.system import sockets
 from corral.cowboy.config import FILE_NAME, SourcesFile, load_sources
 from corral.runner.protocol.names import REPLY_FOLDER, is_name
 
-# The kernel keeps 108 bytes for a Unix socket's path, its NUL included.
-SOCKET_PATH_MAX_BYTES = sockets.PATH_MAX_BYTES
-
-
 RedisEndpoint = urls.RedisEndpoint
 
 

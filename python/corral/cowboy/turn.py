@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from corral.core.errors import CorralError
+from corral.core.wire.costs import TaskCost
 from corral.core.wire.steering import STEER_ID
 from corral.cowboy.domain import TERMINAL, TRANSITIONS, Ack, Kind, Outcome, Slot, State
 from corral.runner.protocol import late
@@ -66,6 +67,7 @@ class Turn:
     chat: bytes | None = None  # see `core.wire.chats`
     wants_reports: bool = False  # see `engine.phases`
     active_at_ms: int = 0  # of its last progress; never stored
+    task_cost: TaskCost | None = None  # the latest that the runner has reported; likewise
 
     @property
     def channel_key(self) -> bytes:

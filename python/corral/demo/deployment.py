@@ -1,12 +1,11 @@
 """A local deployment whose messages and replies are recorded for the checker."""
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
 
 import redis
 
-from corral.demo.checker.evidence import Policy, Seen
+from corral.demo.checker.evidence import Policy
 from corral.demo.plan import SECRET_WORD
 from corral.demo.workload import Board, Reader, Sender
 from corral.local.servers import wait
@@ -32,9 +31,7 @@ class Deployment(AgentStack):
             down=self.down,
         )
 
-    def reader(
-        self, source: str, *, trim: bool = False, on_seen: Callable[[Seen], None] = lambda _: None
-    ) -> Reader:
+    def reader(self, source: str, *, trim: bool = False) -> Reader:
         """Return a client that reads and records the source's outbox under its identity."""
         return Reader(
             self.topology,
@@ -43,7 +40,6 @@ class Deployment(AgentStack):
             self.board,
             protocol=self.options.protocol,
             trim=trim,
-            on_seen=on_seen,
         )
 
     def policies(self) -> dict[str, Policy]:

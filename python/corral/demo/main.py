@@ -50,7 +50,8 @@ from corral.demo.scenarios.pacing import (
 )
 from corral.demo.scenarios.wakes import TAMQ, Wakes
 from corral.demo.workload import send_all
-from corral.local import hints, own_path
+from corral.local import hints
+from corral.local.locating import own_path
 from corral.local.servers import synapse, wait
 from corral.local.servers.postgres import choose_postgres
 from corral.local.servers.supervisor import Supervisor

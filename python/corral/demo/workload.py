@@ -188,11 +188,9 @@ class Reader(OutboxReader):
         *,
         protocol: int = 3,
         trim: bool = False,
-        on_seen: Callable[[Seen], None] = lambda _: None,
     ) -> None:
         super().__init__(place, agent, source, protocol=protocol, trim=trim)
         self.board = board
-        self.on_seen = on_seen
 
     def _record(self, outbox_id: str, fields: dict[bytes, bytes]) -> None:
         content = fields.get(b"content", b"")
@@ -209,8 +207,7 @@ class Reader(OutboxReader):
             binding=Binding(*(text(fields.get(name)) for name in names)),
             seen_at_ms=wall_ms(),
         )
-        if self.board.note_seen(seen):
-            self.on_seen(seen)
+        self.board.note_seen(seen)
 
 
 async def send_all(

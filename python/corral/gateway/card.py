@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from corral import __version__
 from corral.core.chat.commands import AgentKind
-from corral.core.wire import a2a, commands, waits
+from corral.core.wire import a2a, commands, issues, waits
 from corral.core.wire.pulls import PULLS_URI
 from corral.core.wire.schedule_requests import CONTEXT_KEY
 from corral.core.wire.steering import STEERING_URI
@@ -31,6 +31,7 @@ class Profile:
     kind: AgentKind | None = None
     missing_commands: Sequence[str] = ()
     follows_pulls: bool = False
+    issue_processes: int | None = None
 
 
 def build_card(
@@ -60,9 +61,7 @@ def build_card(
     if profile.kind is AgentKind.ACP or profile.approval_timeout_s:  # no other kind has that
         about = "A steering message can list or end the work that goes on outside its tasks."
         extensions.append(_build_extension(WORK_URI, about, {}))
-    if profile.follows_pulls:
-        about = "Late tasks report on pull requests, and a steering message can list them."
-        extensions.append(_build_extension(PULLS_URI, about, {}))
+    extensions += _describe_forges(profile)
     extensions.append(_describe_commands(profile))
     extensions += _describe_limits(profile, wait_timeout_s)
     if profile.schedule_tool:
@@ -92,6 +91,18 @@ def build_card(
         "protocolVersion": "0.3.0",
         "security": [{"bearer": []}],
     }
+
+
+def _describe_forges(profile: Profile) -> list[dict[str, Any]]:
+    extensions = []
+    if profile.follows_pulls:
+        about = "Late tasks report on pull requests, and a steering message can list them."
+        extensions.append(_build_extension(PULLS_URI, about, {}))
+    if profile.issue_processes:
+        about = "A message's chat can name an issue to do, and a steering message can look some up."
+        params = {issues.PROCESSES_PARAMETER: profile.issue_processes}
+        extensions.append(_build_extension(issues.ISSUES_URI, about, params))
+    return extensions
 
 
 def _describe_commands(profile: Profile) -> dict[str, Any]:

@@ -26,6 +26,8 @@ from corral.core.ids import digest, hex_id
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.chats import Chat, derive_channel
+from corral.core.wire.costs import TaskCost
+from corral.core.wire.issues import LabelEvent
 from corral.core.wire.pulls import PullEvent
 from corral.core.wire.waits import STARTED, Stopped, Wait, parse_wait
 
@@ -126,6 +128,7 @@ class Task:
     phase: str = ""  # while working: a `Wait`, or `STARTED`
     stopped: Stopped | None = None  # after a cancellation or a timeout
     facts: str = ""  # of its status, encoded; see `core.wire.status_facts`
+    task_cost: TaskCost | None = None  # the greatest total that its turns have reported
 
     @property
     def waits_for(self) -> Wait | None:
@@ -197,6 +200,7 @@ class Answer:
     stopped: Stopped | None = None  # of a cancelled turn
     facts: str = ""  # encoded
     channel: str = ""  # of late output
+    task_cost: TaskCost | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,6 +218,9 @@ class LateTask:
     user: str
     pull_event: PullEvent | None = None
     pull_notice: str = ""  # that event's text
+    label_event: LabelEvent | None = None
+    label_notice: str = ""  # likewise
+    cost_report: TaskCost | None = None  # if it carries nothing else
 
 
 def late_task_id(agent: str, turn_id: str) -> str:

@@ -3,6 +3,8 @@
 Such a task has the client and context of the task that it follows. In place of a client's message
 it has a hidden one, whose id is cowboy's turn id. That deduplicates the output, names the user who
 may answer a question, and is the target of a cancellation.
+
+A label's event follows no task, and so has no client. It is listed to each that asks for those.
 """
 
 import sqlite3
@@ -10,7 +12,7 @@ from enum import StrEnum
 from typing import Final
 
 from corral.core.sqlite import SqliteReader, load_sql
-from corral.core.wire import pulls, status_facts
+from corral.core.wire import costs, pulls, status_facts
 from corral.gateway import domain, store
 from corral.gateway.domain import Answer, LateTask, State
 from corral.gateway.store import Caller
@@ -36,8 +38,11 @@ def apply_answer(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> Resul
         return Result.REPEATED
     if existing is not None:
         return Result.REPEATED
-    if status_facts.decode(answer.facts).pull_event:
+    facts = status_facts.decode(answer.facts)
+    if facts.pull_event:
         followed = _follow_channel(conn, answer, followed, now_ms)
+    elif facts.label_event:
+        followed = _fetch_row(conn, "no_task", agent=answer.agent)
     if followed is None:
         return Result.SKIPPED
     row = store.create_late_task(conn, task_id, followed, answer, now_ms)
@@ -79,16 +84,18 @@ def _fetch_row(conn: sqlite3.Connection, name: str, **values: str) -> sqlite3.Ro
 
 
 async def list_tasks(
-    reader: SqliteReader, caller: Caller, after: int, count: int
+    reader: SqliteReader, caller: Caller, after: int, count: int, *, with_labels: bool = False
 ) -> list[LateTask]:
     """List the client's late tasks past a sequence number, oldest first."""
     values = {"client": caller.client, "agent": caller.agent, "after": after, "count": count}
-    rows = await reader.fetch(SQL["list"], values | {"text_max_chars": pulls.NOTICE_MAX_CHARS})
+    values |= {"with_labels": with_labels, "text_max_chars": pulls.NOTICE_MAX_CHARS}
+    rows = await reader.fetch(SQL["list"], values)
     return [_parse_row(row) for row in rows]
 
 
 def _parse_row(row: sqlite3.Row) -> LateTask:
-    event = status_facts.decode(row["facts"]).pull_event
+    facts = status_facts.decode(row["facts"])
+    event = facts.pull_event
     return LateTask(
         sequence=row["sequence"],
         task_id=row["task_id"],
@@ -101,4 +108,7 @@ def _parse_row(row: sqlite3.Row) -> LateTask:
         user=row["user"],
         pull_event=event,
         pull_notice=row["text"] if event else "",
+        label_event=facts.label_event,
+        label_notice=row["text"] if facts.label_event else "",
+        cost_report=costs.decode(row["task_cost"]) if facts.is_cost_report else None,
     )

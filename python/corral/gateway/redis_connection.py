@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from corral.core import files
-from corral.core.redis import urls
 from corral.core.redis.urls import RedisEndpoint
 
 if TYPE_CHECKING:
@@ -19,59 +18,13 @@ PASSWORD_MAX_BYTES: Final = 4_096
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoint:
-    """A Unix socket, or a host and a port."""
-
-    socket: str | None = None
-    host: str = ""
-    port: int = 0
-    tls: bool = False
-
-    @property
-    def where(self) -> str:
-        return self.socket or f"{self.host}:{self.port}"
-
-
-def endpoint(url: str) -> Endpoint:
-    """Validate a Redis URL and return its address; for Sentinel, the first Sentinel's.
-
-    The `ValueError` never quotes the URL, which may contain a password.
-    """
-    parsed = urls.parse(url, "each agent has a password_file")
-    if parsed.socket == "/":
-        raise ValueError("must be unix:///path/of/the.sock")
-    host = parsed.host
-    port = parsed.port
-    if parsed.sentinels:
-        host, port = parsed.sentinels[0]
-    return Endpoint(parsed.socket, host, port, parsed.tls)
-
-
-@dataclass(frozen=True, slots=True)
 class Stream:
     """One agent's inbox and outbox, and the identity that may use them."""
 
     agent: str
-    redis: Endpoint
-    username: str
+    server: RedisEndpoint  # without the password
     password_file: Path
     source: str = SOURCE
-    options: RedisEndpoint | None = None  # replaces `redis`; adds Sentinel, TLS and replication
-
-    @property
-    def server(self) -> RedisEndpoint:
-        """All connection settings except the password."""
-        if self.options:
-            return self.options
-        return RedisEndpoint(
-            username=self.username,
-            password=None,
-            protocol=3,
-            socket=self.redis.socket,
-            host=self.redis.host,
-            port=self.redis.port,
-            tls=self.redis.tls,
-        )
 
     @property
     def inbox(self) -> str:

@@ -27,7 +27,7 @@ from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, UnavailableError
 from corral.core.redis.connection import ClusterError, ReplicaAck
-from corral.core.wire import a2a, chats, status_facts, waits
+from corral.core.wire import a2a, chats, costs, status_facts, waits
 from corral.core.wire.commands import LEADING_SETTING_KIND
 from corral.core.wire.steering import STEER_KIND
 from corral.gateway import attachments, crashpoints, domain
@@ -340,6 +340,7 @@ def parse_outbox_entry(
         text=_read_text(fields, b"content"),
         cost_micros=_read_number(fields, b"corral_cost_micros") or 0,
         facts=facts.encode(),
+        task_cost=costs.decode(fields.get(costs.TASK_COST_FIELD.encode())),
     )
     # Late output replies to no inbox entry.
     if _read_text(fields, b"slot") == "late" or fields.get(b"in_reply_to") == b"":

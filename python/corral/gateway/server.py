@@ -262,7 +262,11 @@ class Server:
     async def _list(self, caller: Caller, listing: wire.Listing) -> dict[str, Any]:
         if listing.late_after is not None:
             tasks = await self._gateway.list_late(
-                caller, listing.late_after, listing.count, listing.wait_s
+                caller,
+                listing.late_after,
+                listing.count,
+                listing.wait_s,
+                with_labels=listing.with_labels,
             )
             return wire.build_late_page(tasks, listing)
         filters = TaskFilter(

@@ -109,17 +109,21 @@ class Gateway:
         return await store.list_tasks(self._reader, caller, wanted)
 
     async def list_late(
-        self, caller: Caller, after: int, count: int, wait_s: float
+        self, caller: Caller, after: int, count: int, wait_s: float, *, with_labels: bool = False
     ) -> list[domain.LateTask]:
         """List late tasks past a sequence number. Without any, wait up to `wait_s` for one."""
         changed = asyncio.Event()
         self._watchers[_LATE].add(changed)
         try:
-            if tasks := await late.list_tasks(self._reader, caller, after, count):
+            if tasks := await late.list_tasks(
+                self._reader, caller, after, count, with_labels=with_labels
+            ):
                 return tasks
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(changed.wait(), min(wait_s, self.limits.wait_max_s))
-            return await late.list_tasks(self._reader, caller, after, count)
+            return await late.list_tasks(
+                self._reader, caller, after, count, with_labels=with_labels
+            )
         finally:
             self._watchers[_LATE].discard(changed)
 

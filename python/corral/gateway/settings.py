@@ -9,10 +9,10 @@ from pydantic_settings import SettingsConfigDict
 
 from corral.core.chat.commands import AgentKind
 from corral.core.http.limits import HttpLimits
+from corral.core.redis import urls
 from corral.core.redis.settings import RedisSettings
 from corral.core.settings import FileMode
 from corral.core.wire.a2a import TIMEOUT_MARGIN_S
-from corral.gateway import redis_connection
 from corral.gateway.addresses import SOCKET_URL, ListenAddress, parse_address
 from corral.gateway.card import Profile
 from corral.gateway.domain import Limits
@@ -27,7 +27,9 @@ Name = Annotated[str, Field(pattern=r"^[a-z][a-z0-9-]{0,30}$")]
 
 
 def _redis_url(value: str) -> str:
-    redis_connection.endpoint(value)
+    """The `ValueError` never quotes the URL, which may contain a password."""
+    if urls.parse(value, "each agent has a password_file").socket == "/":
+        raise ValueError("must be unix:///path/of/the.sock")
     return value
 
 
@@ -86,6 +88,12 @@ class AgentEntry(BaseModel):
     )
     follows_pulls: bool = Field(
         default=False, description="State in the card that the agent follows its pull requests."
+    )
+    issue_processes: int | None = Field(
+        default=None,
+        ge=1,
+        description="State in the card that the agent takes issue tasks, and has this "
+        "`processes_max`.",
     )
 
 
@@ -267,6 +275,7 @@ class GatewaySettings(RedisSettings):
             kind=entry.kind,
             missing_commands=entry.missing_commands,
             follows_pulls=entry.follows_pulls,
+            issue_processes=entry.issue_processes,
         )
         if self.attachments_max_bytes:  # the schedule tool's context travels as an attachment
             return replace(profile, schedule_tool=entry.schedule_tool)
@@ -278,9 +287,7 @@ class GatewaySettings(RedisSettings):
         username = f"source.{agent}.{entry.source}"
         return Stream(
             agent=agent,
-            redis=redis_connection.endpoint(self.redis_url),
-            username=username,
+            server=self.endpoint_for(self.redis_url, username),
             password_file=entry.password_file,
             source=entry.source,
-            options=self.endpoint_for(self.redis_url, username),
         )

@@ -16,6 +16,7 @@ from corral.core.failures import texts
 from corral.core.failures.kinds import Leftover
 from corral.core.sqlite import SqliteReader, SqliteWriter, migrations
 from corral.core.sqlite.files import Schema
+from corral.core.wire import costs
 from corral.core.wire.status_facts import Failure, StatusFacts
 from corral.core.wire.waits import NOT_STARTED_OUTCOME, STARTED, Stopped, Wait
 from corral.gateway import domain
@@ -470,6 +471,7 @@ def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
     is_progress = answer.state is State.WORKING
     if is_progress and answer.approval:
         return _close_withdrawn_question(conn, row, answer.approval, now_ms)
+    has_grown = _record_task_cost(conn, row, answer)
     is_accepted = domain.accepts(State(row["state"]), answer.state)
     settles_cost = row["cost_pending"] or (is_accepted and answer.cost_micros)
     if settles_cost and not is_progress:
@@ -484,8 +486,24 @@ def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
             _fail_stopped(conn, row, _describe_stop(conn, row, answer), now_ms)
             return True
     if answer.phase:
-        return _apply_phase(conn, row, answer, now_ms)
+        if _apply_phase(conn, row, answer, now_ms):
+            return True
+        if has_grown:  # a new generation tells the subscribers
+            conn.execute(SQL["change_wait"], {"task": row["id"], "phase": answer.phase})
+        return has_grown
     _store_answer(conn, row, answer, now_ms)
+    return True
+
+
+def _record_task_cost(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer) -> bool:
+    """Keep the greatest total, even after the task's end. Return whether it has changed."""
+    if answer.task_cost is None:
+        return False
+    known = costs.decode(row["task_cost"])
+    greatest = costs.keep_greatest(known, answer.task_cost)
+    if greatest == known:
+        return False
+    conn.execute(SQL["record_task_cost"], {"task": row["id"], "task_cost": greatest.encode()})
     return True
 
 

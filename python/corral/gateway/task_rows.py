@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from corral.core.errors import GuardError
 from corral.core.sqlite import load_sql
+from corral.core.wire import costs
 from corral.core.wire.waits import NOT_STARTED_OUTCOME, STARTED, Stopped
 from corral.gateway.domain import Message, State, Task
 from corral.gateway.errors import TaskNotFoundError
@@ -81,6 +82,7 @@ def task_from_rows(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
         phase=row["phase"],
         facts=row["facts"],
         stopped=stopped,
+        task_cost=costs.decode(row["task_cost"]),
     )
 
 

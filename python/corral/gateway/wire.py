@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from corral.core.text import has_control, is_storable
-from corral.core.wire import a2a, chats, status_facts, waits
+from corral.core.wire import a2a, chats, costs, status_facts, waits
 from corral.core.wire.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
 from corral.core.wire.decisions import APPROVAL_KEY as APPROVAL_KEY  # noqa: PLC0414  re-exported
 from corral.core.wire.schedule_requests import CONTEXT_KEY
@@ -109,6 +109,7 @@ class Listing:
     impossible: bool = False  # the filter names a state that gateway tasks never have
     late_after: int | None = None  # list only late tasks past this cursor, without other filters
     wait_s: int = 0  # for such a task
+    with_labels: bool = False  # also list labels' events, which have no client
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,6 +280,7 @@ def _parse_listing(params: dict[str, Any], limits: Limits) -> Listing:
     return Listing(
         late_after=int(late["after"]) if late else None,
         wait_s=_read_count(late or {}, "waitSeconds", 0),
+        with_labels=(late or {}).get("labelEvents") is True,
         count=min(_read_count(params, "pageSize", 0) or _PAGE_SIZE_DEFAULT, limits.page_max),
         token=token,
         context_id=_read_optional_id(params, "contextId", limits),
@@ -390,6 +392,8 @@ def _build_metadata(task: Task) -> dict[str, Any]:
         metadata[a2a.COST_KEY] = {"amount": task.cost_micros / 1_000_000}
         if task.cost_pending:
             metadata[a2a.COST_KEY]["pending"] = True
+    if task.task_cost:
+        metadata[costs.TASK_COST_KEY] = asdict(task.task_cost)
     if wait := task.waits_for:
         metadata[waits.WAITING_URI] = {"for": wait.value}
     if task.stopped:
@@ -399,7 +403,12 @@ def _build_metadata(task: Task) -> dict[str, Any]:
     return metadata
 
 
-def _describe_pull_event(task: LateTask) -> dict[str, object]:
+def _describe_contents(task: LateTask) -> dict[str, object]:
+    """Return what spares the client from reading the task."""
+    if task.cost_report:
+        return {"costReport": asdict(task.cost_report)}
+    if task.label_event:
+        return {"labelEvent": asdict(task.label_event), "labelNotice": task.label_notice}
     if task.pull_event is None:
         return {}
     return {"pullEvent": asdict(task.pull_event), "pullNotice": task.pull_notice}
@@ -422,7 +431,7 @@ def build_late_page(tasks: list[LateTask], listing: Listing) -> dict[str, Any]:
                     "afterReply": task.after_reply,
                     "followsTaskId": task.follows_task,
                     "followsMessageId": task.follows_message,
-                    **_describe_pull_event(task),
+                    **_describe_contents(task),
                 }
             },
         }
@@ -457,7 +466,8 @@ def build_events(
         return [first]
     updates = _list_artifact_updates(before, task, old=call.old, repeat_reply=repeat_reply)
     events = [_build_artifact_event(task, update, old=call.old) for update in updates]
-    if task.state in domain.RESTING or _show_status(task) != _show_status(before):
+    has_news = _show_status(task) != _show_status(before) or task.task_cost != before.task_cost
+    if task.state in domain.RESTING or has_news:
         shown = replace(task, text="") if is_reply_only_in_artifact else task
         events.append(build_status_event(shown, call))
     return events
@@ -495,7 +505,7 @@ def build_status_event(task: Task, call: Call) -> dict[str, Any]:
         "contextId": task.context_id,
         "status": _build_status(task, old=call.old),
     }
-    if task.waits_for or task.facts:
+    if task.waits_for or task.facts or task.task_cost:
         update["metadata"] = _build_metadata(task)
     if call.old:
         return update | {"kind": "status-update", "final": task.state in domain.RESTING}

@@ -19,6 +19,11 @@ def program(name: str = "corral") -> str:
     return shlex.join([entry] if name == "corral" else [entry, name])
 
 
+def sandbox(directory: Path, agent: str) -> str:
+    """Return the `corral sandbox` command for an agent, without its action."""
+    return f"{program()} sandbox --dir {shlex.quote(str(directory))} --agent {agent}"
+
+
 def install(package: str) -> str:
     """Return the command that adds a Python package to the environment that Corral runs in."""
     prefix = Path(sys.prefix)

@@ -3,64 +3,35 @@
 The directory is kept, so a message sent while only Redis ran is answered at the next start.
 """
 
-import argparse
 import sys
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.local import account_up, own_path, start, take_over, up_options
-from corral.local.command_line import hide_arguments
-from corral.local.config import file, last_start
+from corral.local.accounts import checks as account_checks
+from corral.local.config import last_start, write
+from corral.local.locating import own_path
 from corral.local.notes import print_error, print_note
-from corral.local.servers.redis import write_private
-from corral.local.stack import agent_host, bridge, own_agent
+from corral.local.stack import agent_host, bridge
 from corral.local.stack.bridge import A2A_NAME
 from corral.local.stack.cowboy import REDIS, AgentStack, Options
-from corral.local.stack.mode import EMBEDDED, Mode
+from corral.local.stack.mode import Mode
 from corral.local.stack.operator_env import leave_only
 from corral.local.stack.remote_side import RemoteSide
-from corral.local.up_options import PROCESSES
+from corral.local.starting import options as up_options
+from corral.local.starting import start, take_over
+from corral.local.starting.command_line import hide_arguments
+from corral.local.starting.options import Invocation
+from corral.local.starting.parser import PROCESSES
+from corral.local.starting.reporting import print_finding
 
 
-@dataclass(frozen=True)
-class Settings:
-    """The command-line options. Redis is always among the processes."""
-
-    processes: tuple[str, ...]
-    directory: Path
-    agent: str
-    server: str | None
-    own: own_agent.OwnAgent | None = None
-    agents: Mapping[str, own_agent.OwnAgent] = field(default_factory=dict)  # instead of `own`
-
-
-def parse(argv: Sequence[str]) -> Settings:
-    return _settings(up_options.parse(argv))
-
-
-def _settings(given: argparse.Namespace) -> Settings:
-    chosen = set(given.processes or PROCESSES) | {REDIS}
-    ordered = tuple(name for name in PROCESSES if name in chosen)
-    agents = given.configuration.description.agents
-    return Settings(
-        processes=ordered,
-        directory=given.dir,
-        agent=given.agent,
-        server=given.server,
-        own=given.own,
-        agents=agents,
-    )
-
-
-def options_from(given: argparse.Namespace) -> bridge.Options:
-    configuration = getattr(given, "configuration", None) or file.configure_agent(given, given.own)
-    described = last_start.import_defaults(configuration.description, given.dir)
+def options_from(given: Invocation) -> bridge.Options:
+    described = given.configuration.description
     settings = dict(described.bridge or {})
     return bridge.Options(
         given.dir,
-        described.synapse_database or "sqlite",
+        described.synapse_database or last_start.find_synapse_database(given.dir),
         settings,
         # None starts the echo agent, and an empty mapping does not.
         agents=None if bridge.AGENT_NAME in described.demo_agents else {},
@@ -75,38 +46,33 @@ def options_from(given: argparse.Namespace) -> bridge.Options:
     )
 
 
-async def up(settings: Settings, mode: Mode = EMBEDDED) -> None:
-    """Run the processes until cancelled."""
-    await start.run_parts(_build_agents(settings), mode)
-
-
-def _build_agents(settings: Settings) -> start.Parts:
+def _build_agents(given: Invocation) -> start.Parts:
     # No sweep: the shell that sourced our `env` looks like a process of ours.
     deployment = AgentStack(
         Options(
-            agent=settings.agent,
-            server=settings.server,
-            base=settings.directory,
+            agent=given.agent,
+            server=given.server,
+            base=given.dir,
             sweep=False,
-            own=settings.own,
-            agents=settings.agents,
+            own=given.own,
+            agents=given.configuration.description.agents,
         )
     )
     deployment.keep = True
-    if settings.own and not settings.agents:
-        own_agent.save(settings.own, settings.directory)
     first, *others = deployment.agents
     leave_only(first, deployment.topology, *others)
-    return start.Parts(settings.directory, first, deployment, settings.processes)
+    chosen = {REDIS, *(given.processes or PROCESSES)}
+    processes = tuple(name for name in PROCESSES if name in chosen)
+    return start.Parts(given.dir, first, deployment, processes)
 
 
-def _build_parts(given: argparse.Namespace, passwords: Mapping[Path, str]) -> start.Parts:
+def _build_parts(given: Invocation, passwords: Mapping[Path, str]) -> start.Parts:
     """Write the files of the parts that the description names. The caller holds the lock."""
     described = given.configuration.description
-    given.configuration.store(save=given.save)
-    account_up.store_passwords(passwords)
+    write.store(given.configuration, print_finding, save=given.save)
+    account_checks.store_passwords(passwords)
     if given.consents or not given.service:  # a service follows the plan of its installation
-        account_up.plan_signing(given, may_ask=not given.service)
+        account_checks.plan_signing(given.configuration, given.consents, may_ask=not given.service)
     if given.take_over:
         take_over.store_request(given.dir, described.accounts.values())
     if described.agents_only:
@@ -114,9 +80,7 @@ def _build_parts(given: argparse.Namespace, passwords: Mapping[Path, str]) -> st
         first = described.default_agent
         return start.Parts(given.dir, first, side.deployment, agent_host.PROCESSES, remote=side)
     if described.bridge is None:
-        return _build_agents(_settings(given))
-    if given.service and not described.accounts:
-        write_private(given.dir / last_start.REGISTRATION_CLOSED, "")
+        return _build_agents(given)
     return start.Parts.from_bridge(options_from(given))
 
 
@@ -131,8 +95,8 @@ def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
             sys.stdout.buffer.write(text.encode(errors="replace"))  # TOML is UTF-8 in every locale
             return 0
         passwords = {}
-        if not (given.service and account_up.has_been_ready(given.dir)):
-            passwords = account_up.ask_passwords(given.configuration.description, given.dir)
+        if not (given.service and account_checks.has_been_ready(given.dir)):
+            passwords = account_checks.ask_passwords(given.configuration.description, given.dir)
     except SystemExit as error:
         return 64 if error.code else 0
     except CorralError as error:

@@ -55,7 +55,7 @@ def backup(output: Output, folder: Path, deployment: Path | None = None) -> int:
 
     if deployment := _choose_deployment(deployment):
         from corral.local.backups.create import create_backup
-        from corral.local.own_path import restrict_path
+        from corral.local.locating.own_path import restrict_path
 
         os.umask(0o077)
         with restrict_path([deployment]):
@@ -123,7 +123,7 @@ def restore(
 def _choose_deployment(chosen: Path | None) -> Path | None:
     """Without --dir, the host's services come before the current directory's deployment."""
     from corral.backup.paths import Host
-    from corral.local.lookup import Purpose, find_deployment
+    from corral.local.locating.lookup import Purpose, find_deployment
 
     if chosen:
         return find_deployment(chosen)
@@ -169,8 +169,10 @@ def _report_outcome(deployment: Path, save: Callable[[], "Manifest"]) -> "Manife
 
 def _restore_deployment(directory: Path, source: Path, *, replace: bool) -> list[str]:
     """Return the commands to run next."""
-    from corral.local import hints, own_path, unit_file
+    from corral.local import hints
     from corral.local.backups.restore import restore
+    from corral.local.locating import own_path
+    from corral.local.stack import unit_file
 
     start = "up"
     with contextlib.suppress(CorralError):  # a unit that Corral did not write
@@ -190,7 +192,7 @@ def _prepare_process() -> None:
             hint="run it as root, or pass the --dir of a `corral up`",
         )
     from corral.backup.paths import Host
-    from corral.local.own_path import build_path
+    from corral.local.locating.own_path import build_path
 
     os.umask(0o077)
     os.environ["PATH"] = Host().search_path(build_path())

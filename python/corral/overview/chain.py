@@ -14,8 +14,6 @@ from corral.overview.gaps import ENDED_TASKS, is_unpublished
 from corral.overview.hops import Hop
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, daemon_key
 
-# For programs that parse `certain`. The JSON of `cowboy explain` has the parts as fields.
-VERDICT: Final = re.compile(r"(?!std(?:err|out): )(.*?); not certain: (.*?); do: (.*)\.")
 RESUBMIT: Final = re.compile(r"(?:retry with|run) 'cowboy resubmit'")
 WAKE_WORDS: Final = {
     "pending": "no delivery is confirmed yet",

@@ -13,7 +13,7 @@ from corral.core.diagnosis.listing import NAME_MAX_CHARS, PAGE_MAX, ROW_MAX, Que
 from corral.core.errors import UsageError
 from corral.core.text import is_storable
 
-ORIGINS: Final = ("matrix", "schedule", "webhook", "pull", "late", "a2a", "redis", "tamq")
+ORIGINS: Final = ("matrix", "schedule", "webhook", "issue", "pull", "late", "a2a", "redis", "tamq")
 NAMES: Final = ("agent", "sender", "room")
 CHOICES: Final = {
     "state": tuple(State),

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from corral.core.diagnosis.listing import Query, Row, State
 from corral.core.text import printable
+from corral.core.wire.costs import format_cost
 from corral.overview.dismissals import Dismissed, read_dismissed
 from corral.overview.filters import make_cursor
 from corral.overview.hops import format_ms
@@ -30,7 +31,7 @@ SLOW_FAILURE_S: Final = 3.0
 LEFT_OUT_S: Final = 20.0
 NAMES: Final = ("sender", "room", "agent")
 CELL_MAX_CHARS: Final = 64
-COLUMNS: Final = ("TIME", "ORIGIN", "SENDER", "ROOM", "AGENT", "STATE", "DURATION", "ID")
+COLUMNS: Final = ("TIME", "ORIGIN", "SENDER", "ROOM", "AGENT", "STATE", "DURATION", "COST", "ID")
 
 
 @dataclass
@@ -188,7 +189,18 @@ def _describe_row(ledger: str, row: Row, now_ms: int) -> dict[str, Any]:
         "room_name": row.get("room_name"),
         "cause": row.get("cause"),
         "answerer": row.get("answerer", row["sender"]) if row["state"] == State.QUESTION else None,
+        **_describe_cost(row),
     }
+
+
+def _describe_cost(row: Row) -> dict[str, Any]:
+    """`cost` is null unless all of it is known. `cost_text` also has a known part."""
+    amount = row.get("cost")
+    if amount is None:
+        return {"cost": None, "cost_text": None}
+    has_unpriced = bool(row.get("has_unpriced"))
+    text = format_cost(amount, has_unpriced=has_unpriced)
+    return {"cost": None if has_unpriced else amount, "cost_text": text}
 
 
 def _sum_up(rows: list[Data]) -> dict[str, Any]:
@@ -206,7 +218,9 @@ def _sum_up(rows: list[Data]) -> dict[str, Any]:
 
 def format_page(page: Mapping[str, Any]) -> Iterator[str]:
     """Format the JSON of a page as a table, in local time."""
-    rows = [COLUMNS, *map(_format_cells, page["messages"])]
+    rows: list[tuple[str, ...]] = [COLUMNS, *map(_format_cells, page["messages"])]
+    if not any(message.get("cost_text") for message in page["messages"]):
+        rows = [(*row[:-2], row[-1]) for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     if page["messages"]:
         for row in rows:
@@ -237,6 +251,7 @@ def _format_cells(message: Data) -> tuple[str, ...]:
         *(_shorten(names[name]) for name in NAMES),
         state,
         _format_duration(message["duration_s"]),
+        message.get("cost_text"),
         message["id"],
     )
     return tuple(map(printable, cells))

@@ -12,6 +12,11 @@ CHOSEN = register("runner.acp.chosen", "a model or mode is stored; no result is 
 CLONING = register("runner.acp.cloning", "a clone has its temporary name, and no branch yet")
 FETCHED = register("runner.acp.fetched", "a branch is fetched; the clone has its temporary name")
 CLONED = register("runner.acp.cloned", "the checkout is complete; the choice is not stored")
+FILES_KEPT = register(
+    "runner.acp.files_kept", "a clone's ignored files are stored; it still exists"
+)
+REMOVING = register("runner.acp.removing", "a clone has a temporary name, and is not deleted yet")
+FILES_RESTORED = register("runner.acp.files_restored", "kept files are in a clone without its name")
 HANDED_OVER = register("runner.acp.handed_over", "a clone has a new holder, who was not told")
 MOVING = register("runner.acp.moving", "a move to a new base is stored; no file has changed")
 CHECKED_OUT = register("runner.acp.checked_out", "a clone has its new base, and its old settings")

@@ -27,7 +27,9 @@ from corral.runner.prerequisites import (
     find_forks,
     find_missing,
     find_outdated,
+    find_uncapped,
     refuse_exposed_tokens,
+    refuse_uncounted_caps,
 )
 from corral.runner.projects.rights import find_restrictions
 from corral.runner.protocol import messages as protocol
@@ -79,6 +81,7 @@ def main(options: RunnerOptions) -> int:
     """Run until SIGTERM or SIGINT and return the exit status. Raises `CorralError` at startup."""
     _open_standard_streams()
     refuse_exposed_tokens(options.plans.values(), options.inheritance)
+    refuse_uncounted_caps(options.plans.values(), options.inheritance)
     sockets.check_path(options.socket, "runtime_dir")
     store = RecordStore(options.runs)
     store.open()
@@ -103,6 +106,7 @@ class _Runner:
         self._list_disk_faults: Callable[[], list[Finding]] = list
         self._list_forge_faults: Callable[[], list[Finding]] = list
         self._list_script_warnings: Callable[[], list[Finding]] = list
+        self._list_price_warnings: Callable[[], list[Finding]] = list
 
     async def serve(self) -> int:
         loop = asyncio.get_running_loop()
@@ -126,6 +130,7 @@ class _Runner:
         self._list_disk_faults = starter.list_disk_faults
         self._list_forge_faults = starter.list_forge_faults
         self._list_script_warnings = starter.list_script_warnings
+        self._list_price_warnings = starter.list_price_warnings
         server = self._create_server(boot)
         runs = RunTable(starter, self._store, never_went, server.send, self._changed.set)
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, runs)
@@ -172,7 +177,7 @@ class _Runner:
         return RunnerServer(
             listener,
             self._options.agent,
-            Welcome(protocol.PROTOCOL_VERSION, new_uuid(), boot, reads_settings=True),
+            Welcome(protocol.PROTOCOL_VERSION, new_uuid(), boot),
             served,
             self._changed.set,
         )
@@ -232,8 +237,11 @@ class _Runner:
         search_path = storable(options.inheritance.variables.get("PATH", ""))
         outdated = find_outdated(options.plans.values(), options.inheritance)
         restrictions = find_restrictions(options.plans.values())
+        uncapped = find_uncapped(options.plans.values(), options.inheritance)
         forks = find_forks(options.inheritance)
-        warnings = [*outdated, *restrictions, *forks, *self._list_script_warnings()][:FAULTS_MAX]
+        scripts = self._list_script_warnings()
+        prices = self._list_price_warnings()
+        warnings = [*outdated, *restrictions, *uncapped, *forks, *scripts, *prices][:FAULTS_MAX]
         all_faults = [*faults, *self._list_disk_faults(), *self._list_forge_faults()]
         report = Report(search_path, all_faults, warnings, self._digest_settings())
         if report == self._reported:

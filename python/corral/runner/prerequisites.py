@@ -16,8 +16,10 @@ from corral.core.text import storable
 from corral.runner.acp.tools import mcp
 from corral.runner.adapter_versions import check_adapter, check_retries
 from corral.runner.environment import Inheritance
+from corral.runner.network.plan import NetworkPlan
 from corral.runner.projects.rights import find_denial
 from corral.runner.protocol.plan import AcpPlan, ExecPlan, Plan, build_search_path
+from corral.runner.spending import countable
 
 ACCESS_HINT = "check its owner, group, mode and mount, and those of the directories above it"
 
@@ -79,6 +81,36 @@ def refuse_exposed_tokens(plans: Iterable[Plan], inheritance: Inheritance) -> No
                 raise ConfigError(f"projects.{name}.token_env: needs isolate", hint=hint)
 
 
+def refuse_uncounted_caps(plans: Iterable[Plan], inheritance: Inheritance) -> None:
+    """Raise `ConfigError` for a cap without isolation.
+
+    The other obstacles depend on variables, which can change. They are faults of `find_missing`.
+    """
+    if _find_network(inheritance) is not None:
+        return
+    for plan in plans:
+        if isinstance(plan, ExecPlan | AcpPlan) and plan.task_cost_max is not None:
+            countable.check_cap(None, plan.command, plan.environment)
+
+
+def find_uncapped(plans: Iterable[Plan], inheritance: Inheritance) -> list[Finding]:
+    """Return a warning if an agent continues by itself without a cap, though it could have one."""
+    if _find_network(inheritance) is None:
+        return []
+    for plan in plans:
+        if not isinstance(plan, AcpPlan) or plan.task_cost_max is not None:
+            continue
+        if plan.auto_continue and countable.is_billed_by_use(plan.command, plan.environment):
+            text = "with auto_continue and no task_cost_max, one task can spend without a limit"
+            hint = "set task_cost_max = 25, in USD, or pass --task-cost-max 25"
+            return [warning("task_cost_max", "task_cost_unlimited", text, hint)]
+    return []
+
+
+def _find_network(inheritance: Inheritance) -> NetworkPlan | None:
+    return inheritance.sandbox.plan.network if inheritance.sandbox else None
+
+
 def is_repository(directory: Path) -> bool:
     is_bare = all(os.path.lexists(directory / name) for name in ("HEAD", "objects"))
     return is_bare or os.path.lexists(directory / ".git")
@@ -116,6 +148,8 @@ def _check_isolation(plan: ExecPlan | AcpPlan, inheritance: Inheritance) -> Iter
     try:
         if inheritance.sandbox:
             inheritance.sandbox.isolate([], plan.command, plan.environment, None)
+        if plan.task_cost_max is not None:
+            countable.check_cap(_find_network(inheritance), plan.command, plan.environment)
     except CorralError as error:
         yield _describe_fault("isolation", error.message, error.hint)
 

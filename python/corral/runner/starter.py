@@ -4,6 +4,7 @@ import asyncio
 import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,10 +15,9 @@ from corral.core.chat.commands import DIFF, HANDOFF, TAKEBACK
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import CorralError
 from corral.core.system.mounts import is_usable_folder
-from corral.core.wire import attachments, pulls
+from corral.core.wire import attachments, issues
 from corral.core.wire.status_facts import NO_FAILURE, Failure
 from corral.core.wire.steering import STEER_ID
-from corral.core.wire.work import decode_query
 from corral.runner.environment import Inheritance
 from corral.runner.network.plan import Egress
 from corral.runner.protocol.messages import (
@@ -44,6 +44,7 @@ from corral.runner.replies.outcome import FOLDER_MISSING
 from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun
 from corral.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
+from corral.runner.spending.sources import Countings
 from corral.runner.storage.directories import Channel, TurnFiles, remove_tree
 from corral.runner.supervision import reboots
 from corral.runner.supervision.cgroup import CgroupRoot
@@ -138,6 +139,7 @@ class Starter:
         self._exec_runs: WeakValueDictionary[str, ExecRun] = WeakValueDictionary()  # by session
         self._homes: Homes | None = None
         self._open_homes()
+        self._countings = Countings(agent, plans, channels, self._launcher.network)
         self._pools = self._create_pools()
         self._acp_runs: WeakSet[AcpRun] = WeakSet()
         self._programs: WeakSet[ExecRun] = WeakSet()
@@ -168,7 +170,9 @@ class Starter:
         from corral.runner.acp.retention import Retention
         from corral.runner.homes.registry import Homes
 
-        homes = Homes(self._agent, sandbox.plan.homes, self._launcher, sandbox)
+        acp_plans = [plan for plan in self._plans.values() if isinstance(plan, AcpPlan)]
+        projects = [project for plan in acp_plans for project in plan.projects.values()]
+        homes = Homes(self._agent, sandbox.plan.homes, self._launcher, sandbox, projects)
         self._homes = homes
         self._launcher.homes = homes
         for source, plan in self._plans.items():
@@ -190,7 +194,15 @@ class Starter:
 
         activity = Activity()  # sources can share a directory
         return {
-            source: Pool(self._agent, plan, self._channels, self._launcher, source, activity)
+            source: Pool(
+                self._agent,
+                plan,
+                self._channels,
+                self._launcher,
+                source,
+                activity,
+                self._countings.find(source),
+            )
             for source, plan in plans.items()
         }
 
@@ -220,6 +232,9 @@ class Starter:
     def list_forge_faults(self) -> list[Finding]:
         followers = [pool.follower for pool in self._pools.values() if pool.follower]
         return [fault for follower in followers for fault in follower.list_faults()]
+
+    def list_price_warnings(self) -> list[Finding]:
+        return self._countings.list_warnings()
 
     def list_script_warnings(self) -> list[Finding]:
         warnings = []
@@ -260,6 +275,7 @@ class Starter:
         of_pools = [pool.retention for pool in self._pools.values()]
         for retention in [*of_pools, *self._retentions.values()]:
             self._sweepers.append(report_errors(asyncio.create_task(retention.keep_sweeping())))
+        self._sweepers += self._countings.start_sweeping()
 
     def forget_late_output(self, turn: str) -> None:
         if pool := self._pools.get(source_of(turn)):
@@ -277,9 +293,8 @@ class Starter:
 
     def send_lost_state(self, state: RunState, send: Callable[[RunState], None]) -> None:
         if pool := self._pools.get(source_of(state.turn)):
-            pool.push_lines.send_lost_state(state, send)
-        else:
-            send(state)
+            send = partial(pool.push_lines.send_lost_state, send=send)
+        self._countings.send_lost_state(source_of(state.turn), state, send)
 
     def expect_restart(self) -> None:
         for pool in self._pools.values():
@@ -299,6 +314,8 @@ class Starter:
     def forget_work(self, turn: str) -> None:
         if pool := self._pools.get(source_of(turn)):
             pool.forget_work(turn)
+        if counting := self._countings.find(source_of(turn)):
+            counting.forget_turn(turn)
 
     def send_clones(self, send: Callable[[Clones], None], *, sizes: bool = False) -> None:
         """Inspect the clones in the background. Concurrent requests share one response."""
@@ -345,6 +362,7 @@ class Starter:
         if run := self._start_query(request, on_over):
             self._store.save(record)
             return Started(run, record)
+        self._admit_issue(request)
         if desk and (reason := desk.admit(request)):
             raise RefusedError(reason)
         try:
@@ -414,6 +432,14 @@ class Starter:
             return None
         return pool.follower.admit_turn(pool.find_channel(request.session), request)
 
+    def _admit_issue(self, request: PrepareRequest) -> None:
+        """Set up the conversation of an issue task, before anything asks for its project."""
+        pool = self._pools.get(request.source)
+        if pool and (assignment := request.origin.issue):
+            channel = pool.find_channel(request.session)
+            place = channel.find_place(request.origin.place)
+            pool.issues.prepare_conversation(channel, place, assignment)
+
     def _assign_home(self, plan: Plan | None, request: PrepareRequest, given: str) -> None:
         homes = self._homes
         if not (homes and self._channels and isinstance(plan, ExecPlan | AcpPlan)):
@@ -469,22 +495,19 @@ class Starter:
         return _reply_at_once(NO_HANDOFF, on_over)
 
     def _start_query(self, request: PrepareRequest, on_over: Callable[[], None]) -> "Run | None":
-        """Return the run of a query about pull requests or background work."""
+        """Return the run of a query about pull requests, issues or background work."""
         pool = self._pools.get(request.source)
         if pool is None or request.approval != STEER_ID:
             return None
-        if pool.follower and request.prompt == pulls.QUERY.encode():
-            from corral.runner.runs.pulls_run import PullsRun
+        from corral.runner.runs.queries import start_query
 
+        def choose_home() -> str:
             channel = pool.find_channel(request.session)
-            home = self._homes.choose(channel, request) if self._homes else ""
-            return PullsRun(pool.follower, home, request.origin.room, on_over)
-        query = decode_query(request.prompt)
-        if query is None or not request.origin.conversations:
-            return None
-        from corral.runner.runs.work_run import WorkRun
+            return self._homes.choose(channel, request) if self._homes else ""
 
-        return WorkRun(pool, request, query, on_over)
+        if request.prompt.startswith(issues.QUERY.encode()):
+            self._reload_variables()  # it needs the token
+        return start_query(pool, request, choose_home, on_over)
 
     def _refuse_continuation(self, request: PrepareRequest) -> str | None:
         """Return the reply to an automatic continuation that must not run, or None."""
@@ -538,7 +561,7 @@ class Starter:
             self._launcher.sandbox.update_resolver()
         if isinstance(plan, ExecPlan):
             self._reload_variables()
-            return self._start_exec(plan, request, record, on_over)
+            return self._start_exec(plan, request, record, on_over, on_progress)
         from corral.runner.runs.acp_run import AcpRun
 
         if request.approval is None:  # an answer starts no process
@@ -584,6 +607,7 @@ class Starter:
         request: PrepareRequest,
         record: RunRecord,
         on_over: Callable[[], None],
+        on_progress: Callable[[Progress], None],
     ) -> tuple[ExecRun, RunRecord]:
         plan, launcher = self._launcher.enter_home(plan, self._find_resident(request))
         self._check_sandbox(launcher)
@@ -597,6 +621,9 @@ class Starter:
         if files:
             writable += files.directories
             egress = Egress(refused=files.refused)
+        count = self._countings.open_count(plan, request, on_progress)
+        if count is not None:
+            egress = egress._replace(meter=count.spec)
         exceeded = self._launcher.limits.watch()
         try:
             child, containment, record = launcher.launch(
@@ -617,6 +644,7 @@ class Starter:
             exceeded=exceeded,
             secrets=to_redact,
             list_processes=containment.list_processes,
+            count=count,
         )
         self._exec_runs[request.session] = run
         self._programs.add(run)

@@ -16,7 +16,17 @@ from collections.abc import Sequence
 from typing import Any
 
 from corral.core.errors import CorralError
-from tests.bench.bridge import encryption, growth, intake, jobs, report, rooms, schedules, webhooks
+from tests.bench.bridge import (
+    backlog,
+    encryption,
+    growth,
+    intake,
+    jobs,
+    report,
+    rooms,
+    schedules,
+    webhooks,
+)
 from tests.bench.bridge.stand import BridgeStand
 from tests.bench.figures import disk, parse_options
 from tests.bench.inbound.main import Progress
@@ -65,6 +75,7 @@ async def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, An
         figures["left_to_full_run"] = [
             "the cost in a large ledger",
             "many schedules",
+            "waiting issue tasks",
             "rooms of a real Synapse",
             "encryption",
         ]
@@ -73,6 +84,8 @@ async def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, An
         figures["growth"] = await growth.compare(asked.jobs, 200, progress)
         progress(f"an idle minute with {asked.schedules:,} schedules and with none")
         figures["schedules"] = await schedules.measure(asked.schedules)
+        progress(f"an idle minute with {backlog.MANY} and {backlog.FEW} waiting issue tasks")
+        figures["backlog"] = await backlog.measure()
         if not asked.no_synapse:
             progress("rooms of a real Synapse")
             figures["rooms"] = await rooms.measure(asked.alone, progress)

@@ -115,3 +115,12 @@ UPDATE bridge_schedules SET next_at = at, wake_at = at
 -- name: schedule_delays
 SELECT ARRAY(SELECT extract(epoch FROM d.created_at - s.last_run_at)::float8
                FROM bridge_delegations AS d JOIN bridge_schedules AS s ON schedule_id = origin_name);
+
+-- name: add_issue_tasks
+-- $1 waiting tasks of agent $2, none of which is due within an hour.
+INSERT INTO bridge_issues
+       (task_id, ghost, project, repository, number, digest, by_label, owner, room_id, plain,
+        context_key, context_id, continues, wait_cause, due_at)
+SELECT n::text, $2, 'app', 'r', n, '', false, '@alice:corral.test', '!room:corral.test', true,
+       '!room:corral.test', n::text, false, 'budget', now() + interval '1 hour'
+  FROM generate_series(1, $1) AS n;

@@ -25,6 +25,7 @@ from tests.bench.bridge import echo_bot
 from tests.bench.figures import compare_series, percentiles
 from tests.bench.process import Process
 from tests.harness.a2a.peers import sdk_agent
+from tests.harness.bridge.homeserver import OPEN_REGISTRATION
 
 Progress = Callable[[str], None]
 
@@ -48,7 +49,9 @@ class Stack(BridgeStack):
 
     def _synapse_options(self):
         options = super()._synapse_options()
-        return replace(options, registrations=[*options.registrations, self._bot])
+        return replace(
+            options, registrations=[*options.registrations, self._bot], overrides=OPEN_REGISTRATION
+        )
 
 
 @contextlib.asynccontextmanager

@@ -1,6 +1,6 @@
 """Smoke test of the parts of `./corral bench bridge` that need no homeserver."""
 
-from tests.bench.bridge import growth, intake, jobs, memory, schedules, webhooks
+from tests.bench.bridge import backlog, growth, intake, jobs, memory, schedules, webhooks
 from tests.bench.bridge.stand import BridgeStand
 
 FEW = 20
@@ -49,3 +49,7 @@ async def test_schedules_are_measured_idle_and_due():
 
 async def test_webhooks_are_measured_beside_transactions():
     assert (await webhooks.measure(FEW, 1))["of_transactions"] > 0
+
+
+async def test_waiting_issue_tasks_are_measured():
+    assert (await backlog.measure(idle_s=2))["memory_ratio"] > 0

@@ -1,7 +1,7 @@
 """List the public interface of the `corral` on the path: names, parameters, commands, settings.
 
-`interface-VERSION.json` is this program's output for that release. It never changes. Up to 0.3
-every name was public; since then only those in docs/reference/python-api.md are.
+`interface-0.10.json` is this program's output for release 0.10, and never changes. The Python
+names are those of docs/reference/python-api.md. Hidden commands are left out.
 """
 
 import ast
@@ -15,7 +15,10 @@ import pkgutil
 import re
 import sys
 
-PROGRAMS = ("bridge", "cowboy", "gateway", "overview", "tamq")
+PROGRAMS = {
+    "corral": "corral.main",
+    **{name: f"corral.{name}.main" for name in ("bridge", "cowboy", "gateway", "tamq")},
+}
 # The commands of `corral` that parse their own arguments.
 ARGPARSE = (
     *("demo", "handoff", "logs", "resume", "sandbox", "say", "up"),
@@ -28,15 +31,14 @@ OFFERED = {
     "corral.tamq.client": "(Async)?Client",
     "corral.tamq.errors": "[A-Z][a-z].*",
     **{f"corral.core.{name}": ".*" for name in CORE.split()},
-    "corral.main": "cli",
-    **{f"corral.{name}.main": "cli" for name in PROGRAMS},
+    **dict.fromkeys(PROGRAMS.values(), "cli"),
 }
 SETTINGS = {
     "bridge": "corral.bridge.settings:BridgeSettings.model_json_schema",
     "cowboy": "corral.cowboy.settings:CowboySettings.model_json_schema",
     "gateway": "corral.gateway.settings:GatewaySettings.model_json_schema",
     "tamq": "corral.tamq.settings:TamqSettings.model_json_schema",
-    "sources.json": "corral.cowboy.config:json_schema",
+    "sources.json": "corral.cowboy.config_schema:json_schema",
 }
 
 
@@ -94,13 +96,14 @@ def commands() -> dict[str, list[str]]:
     def walk(path, command):
         yield path, [flag for one in command.params for flag in one.opts if flag.startswith("-")]
         for name, sub in getattr(command, "commands", {}).items():
-            yield from walk(f"{path} {name}", sub)
+            if not sub.hidden:
+                yield from walk(f"{path} {name}", sub)
 
     found = {}
-    for name in PROGRAMS:
-        found.update(walk(name, importlib.import_module(f"corral.{name}.main").cli))
+    for name, module in PROGRAMS.items():
+        found.update(walk(name, importlib.import_module(module).cli))
     for words in ARGPARSE:
-        found[f"overview {words}"] = _read_flags("corral.overview.main:cli", *words.split())
+        found[f"corral {words}"] = _read_flags("corral.main:cli", *words.split())
     return found
 
 

@@ -1,5 +1,6 @@
-"""Back up the stores of a `corral up --bridge`, or erase and restore them, with the old API.
+"""Back up the stores of a `corral up --bridge`, or erase and restore them.
 
+It runs with the code of any release.
 Usage: local_backup.py make|restore DIRECTORY BACKUP
 """
 
@@ -7,10 +8,16 @@ import subprocess
 import sys
 from pathlib import Path
 
-from corral.backup.places import Host, Place
+try:
+    from corral.backup import create, restore
+    from corral.backup.paths import Host, Place
+except ImportError:  # release 0.1
+    from corral.backup.places import Host, Place
 
-from corral.backup import making, restoring
+    from corral.backup import making as create
+    from corral.backup import restoring as restore
 
+create_backup = getattr(create, "create_backup", None) or create.make  # `make` until 0.2
 BASE, BACKUP = map(Path, sys.argv[2:])
 
 
@@ -33,11 +40,11 @@ class LocalHost(Host):
 
 host = LocalHost(etc=BASE / "etc", bridge_user="root")
 if sys.argv[1] == "make":
-    making.make(host, BACKUP, print)
+    create_backup(host, BACKUP, print)
 else:
     for place in host.places().values():
         for file in place.folder.glob(f"{place.database}*"):
             file.unlink()
     empty = "DROP SCHEMA public CASCADE; CREATE SCHEMA public"
     subprocess.run(["psql", host.ledger, "-qc", empty], check=True)
-    restoring.restore(host, BACKUP, print)
+    restore.restore(host, BACKUP, print)

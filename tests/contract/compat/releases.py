@@ -23,8 +23,9 @@ RELEASES = {
     "0.7": "562a927a",
     "0.8": "27b377fe",
     "0.9": "61e9e58e",
+    "0.10": "6eb0c8bd",
 }
-NEWEST = list(RELEASES)[-1]
+NEWEST = list(RELEASES)[-1]  # the only one that a rollback or a running peer may have
 
 
 def list_since(first):
@@ -35,27 +36,23 @@ def list_since(first):
 def sample_since(first, *marks):
     """Return the releases since `first` as a journey's parameters, with the marks on the newest.
 
-    Every run starts from the first, which introduced the journey's data.
+    Every run starts from the newest, and from one other that the seed chooses.
     """
-    later = pytest.mark.variant(every=6)
     *earlier, newest = list_since(first)
-    if not earlier:
-        return [pytest.param(newest, marks=marks)]
-    between = [pytest.param(name, marks=later) for name in earlier[1:]]
-    return [first, *between, pytest.param(newest, marks=marks or later)]
+    return [*suites.mark_variants(earlier, "release"), pytest.param(newest, marks=marks)]
 
 
 def sample_restores(first, in_ci, always):
     """Return each release since `first`, in place and from a backup.
 
-    Every run has those in `always` in place. The seed picks a backup, and some of the others.
+    Every run has those in `always` in place. The seed picks one of the others, and a backup.
     """
     names = list_since(first)
     in_place = [(name, False) for name in always]
-    others = suites.mark_variants(((name, False) for name in names if name not in always), every=6)
-    restored = suites.mark_variants((name, True) for name in names)
+    others = [(name, False) for name in names if name not in always]
+    restored = [(name, True) for name in names]
     in_place = suites.mark_cases(in_place, (in_ci, False), pytest.mark.suite("ci"))
-    return [*in_place, *others, *restored]
+    return [*in_place, *suites.mark_variants([*others, *restored], "release")]
 
 
 def read_version(import_root):

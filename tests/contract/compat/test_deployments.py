@@ -20,7 +20,7 @@ from corral.core.wire.push_line import LABEL
 from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.servers.supervisor import left_behind
-from tests.contract.agents import create_repository
+from tests.contract.agents import SCRIPTED_AGENT, create_repository
 from tests.contract.compat.releases import NEWEST, install_release, sample_restores, sample_since
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_account import BOT, accept_chat, alice, ask, bot, server
@@ -44,7 +44,7 @@ homeserver_url = "{url}"
 
 [agents.coder]
 kind = "acp"
-command = ["{python}", "{folder}/python/corral/local/testing/acp_scripted.py", "{folder}"]
+command = ["{python}", "{script}", "{folder}"]
 env = ["WORD"]  # only the service has its value
 projects.shop.path = "shop"
 checkouts_max = 1
@@ -81,9 +81,9 @@ def upgrade(shell):
     shutil.copytree(ROOT / "python/corral", package)
 
 
-def roll_back(shell, release):
+def roll_back(shell):
     shutil.rmtree(shell.folder / "python/corral")
-    install_release(release, shell.folder)
+    install_release(NEWEST, shell.folder)
 
 
 @contextmanager
@@ -123,7 +123,9 @@ def install_service(shell, url):
     folder = shell.folder
     create_project(folder / "shop")
     (folder / "password").write_text(BOT_PASSWORD)
-    text = CONFIG.format(person=ALICE, bot=BOT, url=url, python=sys.executable, folder=folder)
+    text = CONFIG.format(
+        person=ALICE, bot=BOT, url=url, python=sys.executable, script=SCRIPTED_AGENT, folder=folder
+    )
     (folder / "corral.toml").write_text(text)
     with_word = Shell(folder, shell.env | {"WORD": 'a "b"'})
     installed = with_word.run("service", "install", "--config", "corral.toml", status=1)
@@ -134,7 +136,7 @@ def install_service(shell, url):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("release", "from_backup"),
-    sample_restores("0.4", in_ci=NEWEST, always=("0.4", "0.5", NEWEST)),  # 0.5 added the claim
+    sample_restores("0.4", in_ci=NEWEST, always=(NEWEST,)),
 )
 async def test_a_service_keeps_its_account_session_and_clone(
     release, shell, server, bot, alice, from_backup
@@ -188,8 +190,7 @@ def test_a_sandboxed_agent_keeps_its_home_session_choices_and_clone(shell):
         (folder / name).mkdir()
     create_project(folder / "shop")
     user = Shell(folder / "work", shell.env | {"HOME": str(folder / "home")})
-    script = folder / "python/corral/local/testing/acp_scripted.py"
-    agent = (sys.executable, str(script), str(folder / "sessions"))
+    agent = (sys.executable, str(SCRIPTED_AGENT), str(folder / "sessions"))
     sandbox = ("--sandbox", f"--sandbox-writable={folder}/sessions")
     with user.up(*sandbox, f"--project=shop={folder}/shop", "--acp", "--", *agent):
         user.say("!project shop sh echo token >~/login; echo draft | tee notes")
@@ -295,9 +296,9 @@ def test_an_edited_sources_file_and_a_waiting_redis_entry_are_kept(shell):
     assert json.loads(file.read_text()) == edited
 
 
-@pytest.mark.parametrize("release", ["0.8"])
+@pytest.mark.parametrize("release", [NEWEST])
 @pytest.mark.parametrize("flag", ["--isolate", "--no-sandbox"])
-def test_a_short_clone_survives_a_restore_elsewhere_and_a_rollback(release, shell, flag):
+def test_a_short_clone_survives_a_restore_elsewhere_and_a_rollback(shell, flag):
     upgrade(installed := shell)
     old, new, backup = (str(shell.folder / name) for name in ("old", "new", "backup"))
     # A sandbox refuses links in the working directory, so the deployment must be outside it.
@@ -311,7 +312,7 @@ def test_a_short_clone_survives_a_restore_elsewhere_and_a_rollback(release, shel
         shell.run("backup", "--dir", old, backup)
     shutil.rmtree(old)
     shell.run("restore", "--dir", new, backup)
-    roll_back(installed, release)
+    roll_back(installed)
     with shell.up("--dir", new):
         assert "heron" in shell.run("say", "--dir", new, "sh cat work").stdout
         assert "1 uncommitted" in shell.run("clones", "--dir", new).stdout
@@ -329,7 +330,7 @@ projects.shop = {{ path = "shop", token_env = "SHOP_TOKEN", forge = "github" }}
 
 
 @pytest.mark.parametrize("release", sample_since("0.9", pytest.mark.suite("ci")))
-def test_a_pushed_branch_is_reported_once_and_followed_to_its_merge(release, shell):
+def test_a_pushed_branch_is_reported_once_and_followed_to_its_merge(shell):
     """Its push journal, merge record and short clone cross both ways."""
     user = Shell(shell.folder / "work", shell.env)
     user.folder.mkdir()
@@ -360,7 +361,7 @@ def test_a_pushed_branch_is_reported_once_and_followed_to_its_merge(release, she
             assert f"{LABEL} No new push." in reply
             assert f"{LABEL} Pushed `{branch}-2`" in push("two")
 
-        roll_back(shell, release)
+        roll_back(shell)
         with user.up(*directory):
-            assert say("sh ls").split() == ["reply:", "one", "two"]
+            assert say("sh ls").split() == f"reply: one two {LABEL} No new push.".split()
             assert f"{LABEL} Pushed `{branch}-2`" in push("three")

@@ -1,14 +1,16 @@
 """An isolated agent's homes, granted hosts and work records go from one release to another."""
 
+import ast
+import json
 import subprocess
 from contextlib import AsyncExitStack
 
 import pytest
 
 from tests.contract.agents import create_repository
-from tests.contract.compat.releases import sample_since
+from tests.contract.compat.releases import NEWEST, sample_since
 from tests.contract.compat.test_deployments import roll_back, run_unit, shell, upgrade
-from tests.contract.compat.test_open_work import Service, ask, fail_at_limit
+from tests.contract.compat.test_open_work import Service, ask
 from tests.contract.local.test_several_machines import AgentRoom
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.unit.runner.turns.test_background_work import SLEEP, TIMER, run_call
@@ -68,76 +70,68 @@ async def test_each_chat_keeps_its_home_session_hosts_and_work_record(shell):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.8"])
-async def test_a_rollback_keeps_new_clones_and_ends_a_message_behind_a_retry(release, shell):
+@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("options", [[], ["--isolate"]], ids=["shared", "isolated"])
+async def test_two_people_keep_their_conversations_and_clones_both_ways(shell, options):
+    async def check_chats(word):
+        for name, chat in chats.items():
+            await ask(chat, f"@scout sh echo {word} *.mark only", f"{word} {name}.mark only")
+            # The stub's history has the first line of each prompt.
+            await ask(chat, f"@scout {word}\nshow history", f"only\n{word}")
+            assert await chat.count(f"{word}left {name}\nsh echo")
+
     ready_to_start()
-    upgrade(shell)
     project = create_repository(shell.folder / "shop", README="shop")["path"]
-    options = ("--auto-continue", f"--project=shop={project}", "--default-project=shop")
+    projects = (f"--project=shop={project}", "--default-project=shop")
     async with AsyncExitStack() as stack:
-        service = Service(shell, stack, "--isolate", *options)
+        service = Service(shell, stack, *options, *projects)
         with run_unit(shell):
             chats = await open_chats(service)
             for name, chat in chats.items():
                 await leave_files(chat, name)
-            guest = chats["guest"]
-            await guest.say(f"sh until test -e go; do sleep 0.1; done\n{fail_at_limit('runs')}")
-            await ask(guest, "queued", "This waits")
-            (mark,) = service.base.glob("clones/*/guest.mark")
-            mark.with_name("go").touch()
-            await guest.sees("I will continue")
+            await service.wait_for_open_jobs(0)
 
-        roll_back(shell, release)
+        upgrade(shell)
+        with run_unit(shell):
+            await check_chats("upgraded")
+            await service.wait_for_open_jobs(0)
+
+        roll_back(shell)
         service.install(f"--dir={service.base}")
         with run_unit(shell):
-            await guest.sees("I did not run this message, because Corral was rolled back")
-            await ask(guest, "!status", "waiting for an automatic retry")
-            for name, chat in chats.items():
-                await ask(chat, "@scout show history", f"left {name}\n")
-                await check_files(chat, name)
+            await check_chats("rolled-back")
 
 
-def copy_folders(folders, target):
-    target.mkdir()
-    subprocess.run(["cp", "-a", *folders, target], check=True)
+async def read_servers(chat, word):
+    """Return the MCP servers of the chat's session."""
+    await ask(chat, f"show mcpServers\n{word}", word)
+    (reply,) = [text for text in await chat.read() if word in text]
+    return ast.literal_eval(reply[reply.index("[") : reply.rindex("]") + 1])
+
+
+def list_tools(server):
+    request = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})
+    command = [server["command"], *server["args"]]
+    printed = subprocess.check_output(command, env={}, input=f"{request}\n", text=True)
+    return {tool["name"] for tool in json.loads(printed)["result"]["tools"]}
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.7"])
-async def test_the_manuals_rollback_keeps_others_files_from_the_owner(release, shell):
+@pytest.mark.parametrize("release", ["0.7", "0.9", NEWEST])
+async def test_a_service_starts_without_a_reinstall_and_its_session_has_its_tools(release, shell):
     ready_to_start()
-    upgrade(shell)
     async with AsyncExitStack() as stack:
-        service = Service(shell, stack, "--isolate", "--save")
+        service = Service(shell, stack, *([] if release == "0.7" else ["--isolate"]))
         with run_unit(shell):
-            chats = await open_chats(service)
-            for name, chat in chats.items():
-                await leave_files(chat, name)
+            chat = await service.open_chat("owner")
+            stored = await read_servers(chat, "before")
+            tools = list(map(list_tools, stored))
             await service.wait_for_open_jobs(0)
+        assert any("schedule" in names for names in tools)
 
-        folders = (service.base / "homes/scout", service.work)
-        copy_folders(folders, shell.folder / "copies")
-        config = service.base / "corral.toml"
-        isolated = config.read_text()
-        unconfined = isolated.replace("sandbox = true\n", "")
-        config.write_text(unconfined.replace("isolate = true", "sandbox = true"))
-        roll_back(shell, release)
-        service.install(f"--dir={service.base}")
-        with run_unit(shell):
-            await leave_files(chats["guest"], "meanwhile")
-            await ask(chats["guest"], "show history", "left meanwhile\nshow history")
-            assert not await chats["guest"].count("left guest\n")
-            await service.wait_for_open_jobs(0)
-
-        for folder in folders:
-            assert (folder / "meanwhile.mark").exists()
-            folder.rename(shell.folder / f"shared-{folder.name}")
-            (shell.folder / "copies" / folder.name).rename(folder)
-        config.write_text(isolated)
         upgrade(shell)
-        service.install(f"--dir={service.base}")
         with run_unit(shell):
-            await ask(chats["owner"], "show history", "left owner\nshow history")
-            for name, chat in chats.items():
-                await check_files(chat, name)
-            service.check_health()
+            given = await read_servers(chat, "after")
+            await ask(chat, "show history", "show mcpServers\nshow mcpServers\nshow history")
+        for servers in (stored, given):
+            assert set().union(*tools) <= set().union(*map(list_tools, servers))

@@ -1,4 +1,4 @@
-"""Programs written against a release keep working: imports, arguments, settings and flags."""
+"""What the manual of release 0.10 shows keeps working, and so does what stored data names."""
 
 import functools
 import importlib
@@ -10,36 +10,31 @@ from pathlib import Path
 
 import pytest
 
-from corral.cowboy import domain
-from corral.demo import main as demo
-from corral.local import bridge_up, up, up_options
+from corral.local import up
 from corral.local.stack.topology import base_environment
+from corral.runner.python_command import build_python_command
+from tests import suites
 from tests.contract.compat import interface
-from tests.contract.compat.releases import RELEASES, extract_release, list_since
 from tests.lint.repository import ROOT
 
-pytestmark = pytest.mark.suite("ci")
+pytestmark = pytest.mark.suite("quick")
 
-# Units, agents' MCP configurations and users' scripts run these with `python -m`.
+RELEASED = json.loads(Path(__file__).with_name("interface-0.10.json").read_text())
+# The manual, or an installed unit, runs these with `python -m`.
 MODULES = (
-    *(f"{name}.main" for name in interface.PROGRAMS),
-    *("local.demo", "local.up", "local.say", "local.testing.a2a_agent"),
+    *("local.demo", "local.up", "local.say", "local.testing.a2a_agent", "overview.main"),
+    *("main", "bridge.main", "cowboy.main", "gateway.main", "tamq.main"),
 )
 # A saved agent's command has the path of one of these.
-SCRIPTS = ("agents/chat.py", "agents/scripted.py", "agents/uppercase.py", "testing/acp_scripted.py")
-
-
-def read_interface(release):
-    return json.loads(Path(__file__).with_name(f"interface-{release}.json").read_text())
-
-
-def list_released_settings():
-    return {key for release in list_since("0.4") for key in read_interface(release)["settings"]}
-
-
-@pytest.fixture(params=RELEASES)
-def released(request):
-    return read_interface(request.param)
+SCRIPTS = ("agents/chat.py", "agents/scripted.py", "agents/uppercase.py")
+# An agent's stored session starts these, and expects the tool.
+TOOL_SERVERS = {
+    "cowboy.runner.acp.schedule_server": "schedule",
+    "cowboy.runner.acp.tools.schedule_server": "schedule",
+    "cowboy.runner.acp.tools.host_server": "request_hosts",
+    "runner.acp.tools.schedule_server": "schedule",
+    "runner.acp.tools.host_server": "request_hosts",
+}
 
 
 def accepts(now: list[str], then: list[str]) -> bool:
@@ -57,18 +52,15 @@ def accepts(now: list[str], then: list[str]) -> bool:
     )
 
 
-@pytest.mark.suite("quick")
 def test_a_breaking_signature_is_detected():
     assert accepts(["a", "b=", "c=", "*d="], ["a", "b", "*c="])
     for now in (["b", "a"], ["a"], ["a", "b"], ["a", "*b="], ["a", "b=", "*c"]):
         assert not accepts(now, ["a", "b="])
 
 
-@pytest.mark.suite("quick")
-@pytest.mark.filterwarnings("ignore:corral.* has moved:DeprecationWarning")
-def test_released_names_import_and_take_the_same_arguments(released):
+def test_released_names_import_and_take_the_same_arguments():
     broken = []
-    for path, names in released.items():
+    for path, names in RELEASED.items():
         if path in {"commands", "settings"}:
             continue
         module = importlib.import_module(path)
@@ -83,33 +75,17 @@ def test_released_names_import_and_take_the_same_arguments(released):
     assert not broken, "\n".join(broken)
 
 
-@pytest.mark.suite("quick")
-@pytest.mark.filterwarnings("ignore:corral.* has moved:DeprecationWarning")
-def test_released_commands_and_flags_are_accepted(released):
+def test_released_commands_and_flags_are_accepted():
     now = interface.commands()
-    for command, flags in released["commands"].items():
+    for command, flags in RELEASED["commands"].items():
         assert set(flags) <= set(now[command]), command
 
 
-@pytest.mark.suite("quick")
-def test_released_parsers_return_the_same_fields():
-    assert up.parse(["redis", "--dir=d", "--agent=smith", "--server=redis"]).agent == "smith"
-    assert bridge_up.parse(["--bridge", "--dir=d", "--synapse-database=postgres"]).gateway
-    flags = "--seed 1 --messages 9 --json --server redis --keep k --report r --no-rooms"
-    assert demo.parse(flags.split()).messages == 9
-    unattended = [
-        "--webhook=ci=Look",
-        "--schedule=news=every 1h Read",
-        "--bridge-setting=lease_s=9",
-    ]
-    assert up_options.parse(["--bridge", *unattended]).webhook == ["ci=Look"]
-
-
-@pytest.mark.suite("quick")
 def test_released_settings_and_their_choices_exist():
-    assert list_released_settings() - set(interface.list_settings()) == set()
+    assert set(RELEASED["settings"]) - set(interface.list_settings()) == set()
 
 
+@pytest.mark.suite("ci")
 def test_corral_toml_has_its_released_keys(reachable, capsys):
     def is_known(table, key):
         file = reachable / "corral.toml"
@@ -117,7 +93,7 @@ def test_corral_toml_has_its_released_keys(reachable, capsys):
         up.main(["--check", "--config", str(file), "--dir", str(reachable / "state")])
         return "no such setting" not in capsys.readouterr().err
 
-    settings = "\n".join(list_released_settings())
+    settings = "\n".join(RELEASED["settings"])
     of_agents = r"^(?:bridge\.agents|sources\.json\.sources)\.\*\.(?:runner\.)?(\w+)$"
     agent_keys = set(re.findall(of_agents, settings, re.MULTILINE))
     agent_keys -= {"stream", "outbox", "group", "consumer", "runner", "command"}
@@ -129,12 +105,6 @@ def test_corral_toml_has_its_released_keys(reachable, capsys):
         assert [key for key in (*keys, "mistyped") if not is_known(table, key)] == ["mistyped"]
 
 
-@pytest.mark.suite("quick")
-def test_a_parsed_entry_unpacks_into_the_released_ten_fields():
-    parsed = domain.parse({b"content": b"yes", b"corral_approval": b"a1"}, domain.Limits(9, 9))
-    assert (len(parsed), parsed.content, parsed.approval) == (10, b"yes", b"a1")
-
-
 def python(*arguments):
     return subprocess.run(
         [sys.executable, *arguments], env=base_environment(), capture_output=True, text=True,
@@ -142,23 +112,11 @@ def python(*arguments):
     )  # fmt: skip
 
 
-def test_an_old_path_gives_the_same_module_and_warns_its_importer():
-    code = (
-        "import corral.tamq.wire, corral.tamq.protocol.frames as new\n"
-        "from corral.local.servers import Login\n"
-        "assert corral.tamq.wire is new"
-    )
-    warned = python("-c", code).stderr
-    assert "<string>:1: DeprecationWarning: corral.tamq.wire has moved to corral.tamq.pro" in warned
-    assert "<string>:2: DeprecationWarning: corral.local.servers.Login has moved" in warned
-
-
-@pytest.mark.parametrize("module", MODULES)
+@pytest.mark.parametrize("module", suites.sample_cases(MODULES, every=4))
 def test_a_released_module_runs_as_a_program(module):
     assert python("-P", "-m", f"corral.{module}", "--help").stdout.lower().startswith("usage: ")
 
 
-@pytest.mark.suite("quick")
 def test_released_scripts_keep_their_paths():
     folder = ROOT / "python/corral/local"
     assert [name for name in SCRIPTS if not (folder / name).is_file()] == []
@@ -168,31 +126,16 @@ def test_released_scripts_keep_their_paths():
     assert {"--url", "--model", "--system"} <= set(flags)
 
 
-@pytest.mark.suite("quick")
-def test_an_old_path_runs_as_a_program():
-    assert python("-m", "corral.local.scout").stdout == "HI"
+@pytest.mark.parametrize("entry_point", ["overview.main:cli", "local.agents.chat:main"])
+def test_the_launcher_of_an_earlier_editable_installation_still_starts(entry_point):
+    module, function = entry_point.split(":")
+    code = f"from corral.{module} import {function}; {function}()"
+    assert python("-P", "-c", code, "--help").stdout.lower().startswith("usage: ")
 
 
-def test_the_gateway_sides_deployment_keeps_its_recording_methods(reachable):
-    from corral.local.stack.agent_host import GatewaySide
-
-    deployment = GatewaySide(reachable).deployment
-    with pytest.warns(DeprecationWarning, match="has moved"):
-        sender, policies = deployment.sender("a2a"), deployment.policies()
-    assert sender.board is deployment.board
-    assert policies["a2a"].runner == "exec"
-
-
-@pytest.mark.parametrize("module", ["tools.schedule_server", "tools.host_server"])
-def test_a_tool_server_that_a_session_has_stored_still_starts(module, tmp_path):
-    code = f"from corral.cowboy.runner.acp.{module} import main; main()"
-    ping = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})
-    command = [sys.executable, "-c", code, tmp_path / "requests"]
-    printed = subprocess.check_output(command, env=base_environment(), input=f"{ping}\n", text=True)
-    assert json.loads(printed)["result"]["tools"]
-
-
-def test_a_users_copy_of_the_chat_agent_still_starts(tmp_path):
-    path = "python/corral/local/agents/chat.py"
-    extract_release("0.8", tmp_path, path)
-    assert "--model" in python((tmp_path / path).rename(tmp_path / "mine.py"), "--help").stdout
+@pytest.mark.parametrize(("module", "tool"), TOOL_SERVERS.items())
+def test_a_tool_server_that_a_session_has_stored_still_starts(module, tool, tmp_path):
+    request = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})
+    command = [*build_python_command(f"corral.{module}"), tmp_path / "requests"]
+    printed = subprocess.check_output(command, env={}, input=f"{request}\n", text=True)
+    assert tool in [offered["name"] for offered in json.loads(printed)["result"]["tools"]]

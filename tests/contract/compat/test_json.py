@@ -1,4 +1,4 @@
-"""In the same situation, `--json` and the console's API have every key of a release since 0.4."""
+"""In the same situation, `--json` and the console's API have every key of the newest release."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from corral.local.servers import wait
-from tests.contract.compat.releases import sample_since
+from tests.contract.compat.releases import NEWEST
 from tests.contract.compat.test_stores import ask, release
 from tests.contract.compat.test_upgrade import wait_for_requests
 from tests.contract.local.kit import WAIT_S, Shell
@@ -18,7 +18,7 @@ from tests.harness.console import Console
 
 __all__ = ["release"]  # a fixture
 
-pytestmark = pytest.mark.parametrize("release", sample_since("0.4"), indirect=True)
+pytestmark = pytest.mark.parametrize("release", [NEWEST], indirect=True)
 
 FLAGS = ("--bridge", "--webhook=ci=Look", "--schedule=yearly=cron 0 0 29 2 * Report.")
 COMMANDS = {
@@ -29,8 +29,6 @@ COMMANDS = {
     "gateway": "status, doctor, check-config, tasks --all",
     "cowboy": "status scout, doctor scout",
 }
-
-_current_keys = {}  # they are the same for every release, so each process reads them once
 
 
 def list_keys(value, path=""):
@@ -51,9 +49,7 @@ def read_keys(read_outputs, folder, variables):
 
 def compare_keys(read_outputs, release, folder):
     old_keys = read_keys(read_outputs, folder / "old", {"PYTHONPATH": release})
-    if read_outputs not in _current_keys:
-        _current_keys[read_outputs] = read_keys(read_outputs, folder / "new", {})
-    assert sorted(old_keys - _current_keys[read_outputs]) == []
+    assert sorted(old_keys - read_keys(read_outputs, folder / "new", {})) == []
 
 
 async def start_turn(shell):
@@ -80,8 +76,7 @@ def read_deployment(folder, variables):
         for program, lines in COMMANDS.items():
             for line in lines.split(", "):
                 outputs[f"{program} {line}"] = run(program, line.format(job=job))
-        if "dismiss" in shell.run("--help").stdout:  # since 0.5
-            outputs["overview dismiss"] = run("overview", "dismiss --all")
+        outputs["overview dismiss"] = run("overview", "dismiss --all")
         console = Console(shell.printed)
         for route in ("messages", "status", "activity", "tables"):
             outputs[f"/api/{route}"] = console.get(route)

@@ -1,4 +1,4 @@
-"""A release's bridge works with the current gateway and agents, and the reverse."""
+"""The newest release's bridge works with the current gateway and agents, and the reverse."""
 
 import asyncio
 import re
@@ -14,11 +14,11 @@ import pytest
 from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.stack.topology import private_base
-from corral.local.testing import acp_scripted
-from tests.contract.compat.releases import read_version, sample_since
+from tests.contract.compat.releases import NEWEST
 from tests.contract.compat.test_stores import release
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_several_machines import AgentRoom, count_prompts
+from tests.harness.agents import acp_scripted
 from tests.harness.bridge.homeserver import ready_to_start
 
 __all__ = ["release"]  # a fixture
@@ -46,6 +46,7 @@ def start(stack, config, *options, **variables):
     shell.folder.chmod(0o711)  # for PostgreSQL's user
     shell.env |= variables
     (shell.folder / "corral.toml").write_text(config)
+    shell.options = options
     shell.process = stack.enter_context(shell.up("--config", "corral.toml", *options))
     return shell
 
@@ -61,15 +62,14 @@ async def start_turn(chat, state, name):
     await wait.until_true(lambda: count_prompts(state)[f"wait {name}"], WAIT_S, "the turn")
 
 
-async def queue_requests(chat, other, agents, *, knows_now):
+async def queue_requests(chat, other, agents):
     """One request waits in the bridge, and one in the gateway."""
     state = agents.folder / "agent"
     await start_turn(chat, state, "first")
     await other.say("queued")
     await chat.say("!now correction")
     await wait.until_true(lambda: count_tasks(agents) == 3, WAIT_S, "the queued task")
-    if knows_now:
-        await chat.sees("It is queued as a new request")
+    await chat.sees("It is queued as a new request")
     (state / "first").touch()
     await chat.sees("waiting done")
     await other.sees("echo: queued")
@@ -84,15 +84,14 @@ async def retry_failures(chat):
     await chat.sees("To continue then, send `!retry at ")
 
 
-async def talk(bridge, agents, *, knows_now=True, diff="There is no diff"):
+async def talk(bridge, agents):
     state = agents.folder / "agent"
-    correction = "correction" if knows_now else "!now correction"
     async with bridge.room() as (person, _):
         chat, other = [await AgentRoom.open(person, "remote") for _ in range(2)]
         await chat.say("hello")
         await chat.sees("echo: hello")
-        await queue_requests(chat, other, agents, knows_now=knows_now)
-        await chat.sees(f"echo: {correction}")
+        await queue_requests(chat, other, agents)
+        await chat.sees("echo: correction")
 
         await chat.say("run tests")
         await chat.sees("**yes**")
@@ -110,11 +109,11 @@ async def talk(bridge, agents, *, knows_now=True, diff="There is no diff"):
         await other.sees("echo: report")
 
         await other.say("!diff")
-        await other.sees(diff)
+        await other.sees("There is no diff")
 
         await retry_failures(chat)
         assert [await chat.count("echo: "), await other.count("echo: ")] == [2, 2]
-    once = ["hello", "wait first", "queued", correction, "run tests", "wait never", LIMITED]
+    once = ["hello", "wait first", "queued", "correction", "run tests", "wait never", LIMITED]
     assert count_prompts(state) == Counter([*once, "later built report", *2 * [CRASHES_ONCE]])
     assert (state / "ran").read_text() == "tests\n"
 
@@ -129,7 +128,7 @@ def start_agents(stack, *options, config=LOCAL, **variables):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", sample_since("0.6"), indirect=True)
+@pytest.mark.parametrize("release", [NEWEST], indirect=True)
 @pytest.mark.parametrize("old_side", ["bridge", "gateway"])
 def test_a_bridge_works_with_the_other_releases_pinned_gateway(release, old_side):
     ready_to_start()
@@ -142,89 +141,28 @@ def test_a_bridge_works_with_the_other_releases_pinned_gateway(release, old_side
         findings = bridge.run("doctor").stdout
         assert findings.endswith(" 0 failed\n")
         assert "task_timeout_s" not in findings
-        is_supported = old_side == "bridge" or read_version(release) != "0.6.0"
-        asyncio.run(set_mode_first(bridge, agents, is_supported=is_supported))
+        asyncio.run(set_mode_first(bridge, agents))
 
 
-async def set_mode_first(bridge, agents, *, is_supported):
+async def set_mode_first(bridge, agents):
     async with bridge.room() as (person, _):
         chat = await AgentRoom.open(person, "remote")
         await chat.say("!mode plan\nconfig")
-        await chat.sees("small plan" if is_supported else "Nothing was run")
+        await chat.sees("small plan")
         await chat.say("! diff.")
         await chat.sees("There is no diff")
     assert not [text for text in count_prompts(agents.folder / "agent") if "!" in text[:1]]
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.6"], indirect=True)
-def test_commands_that_an_older_bridge_has_queued_follow_the_current_rules(release):
-    ready_to_start()
-    with ExitStack() as stack:
-        agents, table = start_agents(stack)
-        state = agents.folder / "agent"
-        bridge = start(stack, table, PYTHONPATH=release)
-
-        async def queue():
-            async with bridge.room() as (person, _):
-                chat = await AgentRoom.open(person, "remote")
-                await chat.say("wait first")
-                await wait.until_true(state.exists, WAIT_S, "the agent")
-                for text in ("/compact", "/clear push it", "!status"):
-                    await chat.say(text)
-                await chat.sees("3. remote")
-                return chat.room, chat.ghost
-
-        async def stop(room, ghost):
-            async with bridge.room() as (person, _):
-                chat = AgentRoom(person, room, ghost)
-                await chat.say("stop")
-                await chat.sees("/clear push it")
-                await chat.sees("echo: /compact")
-
-        place = asyncio.run(queue())
-        bridge.process.terminate()
-        bridge.process.wait(WAIT_S)
-        bridge.env |= {"PYTHONPATH": agents.env["PYTHONPATH"]}
-        with bridge.up("--config", "corral.toml"):
-            asyncio.run(stop(*place))
-        assert count_prompts(state) == Counter(["wait first", "/compact"])
-
-
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.5"], indirect=True)
-def test_each_bridge_works_with_the_other_releases_gateway(release):
-    """That release has no TLS, `--agents-only`, `!now` or `!diff`."""
-    ready_to_start()
-    with ExitStack() as stack:
-        new_agents, table = start_agents(stack, "--no-tls")
-        old = start(stack, LOCAL + table, PYTHONPATH=release)
-        (token,) = old.glob("gateway/token")
-        url = f"unix:{token.with_name('socket')}:/a2a/scout/"
-        new_bridge = start(stack, REMOTE.format(url=url, token=token))
-
-        async def talk_both_ways():
-            async with asyncio.TaskGroup() as group:
-                group.create_task(talk(old, new_agents, knows_now=False))
-                group.create_task(talk(new_bridge, old, diff="gateway, 0.6 or newer"))
-
-        asyncio.run(talk_both_ways())
-        for shell in (old, new_bridge):
-            findings = shell.run("doctor").stdout
-            assert findings.endswith(" 0 failed\n")
-            assert "set agents.remote.task_timeout_s" in findings
-
-
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", sample_since("0.8"), indirect=True)
+@pytest.mark.parametrize("release", [NEWEST], indirect=True)
 @pytest.mark.parametrize("old_side", ["bridge", "runner"])
 def test_a_bridge_retries_the_failures_of_the_other_releases_runner(release, old_side):
     reset = datetime.now(UTC) + timedelta(hours=2)
-    waits_out_rate_limits = old_side == "bridge" or read_version(release) != "0.8.0"
     notices = {
         "529 overloaded": "I will keep trying",
         f"You hit your limit, resets {reset:%I:%M%p} (UTC)": "I will continue at",
-        "status 429": "I will keep trying" if waits_out_rate_limits else "Send !retry",
+        "status 429": "I will keep trying",
         "status 429 spend limit reached": "Send !retry",
     }
 
@@ -240,3 +178,27 @@ def test_a_bridge_retries_the_failures_of_the_other_releases_runner(release, old
     with ExitStack() as stack:
         _, table = start_agents(stack, config=f"{LOCAL}auto_continue = true", **variables["runner"])
         asyncio.run(fail(start(stack, table, **variables["bridge"])))
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", ["0.9"], indirect=True)
+def test_a_request_for_an_outdated_gateway_runs_after_its_upgrade(release):
+    async def ask(bridge, agents):
+        async with bridge.room() as (person, _):
+            chat = await AgentRoom.open(person, "remote")
+            await chat.say("hello")
+            await chat.sees("needs Corral 0.10 or newer")
+            assert "upgrade Corral on the agent's machine" in bridge.run("doctor", status=1).stdout
+
+            agents.process.terminate()
+            agents.process.wait(WAIT_S)
+            agents.env["PYTHONPATH"] = bridge.env["PYTHONPATH"]
+            with agents.up("--config", "corral.toml", *agents.options):
+                await chat.say("!retry")
+                await chat.sees("echo: hello")
+
+    ready_to_start()
+    with ExitStack() as stack:
+        agents, table = start_agents(stack, PYTHONPATH=release)
+        asyncio.run(ask(start(stack, table), agents))
+        assert count_prompts(agents.folder / "agent") == Counter(["hello"])

@@ -1,9 +1,8 @@
-"""A sandboxed service with open work goes from a release to the current code, and back.
+"""A sandboxed service with open work goes from a release to the current code, and to 0.10.
 
 The steps are those of docs/how-to/upgrade.md, except that nobody waits for the work to end.
 """
 
-import hmac
 import shutil
 import subprocess
 from contextlib import AsyncExitStack
@@ -15,7 +14,6 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person
-from corral.local.stack import trial_room
 from corral.runner.handoff.commands import NO_OFFER
 from tests.contract.bridge.ledger.test_automatic_retries import DUE as RETRY_DUE
 from tests.contract.bridge.ledger.test_automatic_retries import WAITING
@@ -67,13 +65,8 @@ class Service:
         """Return one room as its two people see it. The second is no admin."""
         first = await AgentRoom.open(self.person, "scout")
         guest = await self.stack.enter_async_context(Person(self.person.url, "guest"))
-        operator = replace(guest, api=trial_room.ADMIN_API)  # registration is closed
-        secret = (self.base / "synapse/shared.secret").read_bytes().strip()
-        nonce = (await operator.call("GET", "/register"))["nonce"]
-        mac = hmac.digest(secret, f"{nonce}\0guest\0password\0notadmin".encode(), "sha1").hex()
-        account = {"nonce": nonce, "username": "guest", "password": "password", "mac": mac}
-        await operator.call("POST", "/register", account)
-        await guest.login("password")
+        secret = (self.base / "synapse/shared.secret").read_text().strip()
+        await guest.register_with_secret(secret, "password")
         await self.person.invite(first.room, guest.user_id)
         await guest.join(first.room)
         return first, replace(first, person=guest)
@@ -134,11 +127,11 @@ async def leave_question(service, name):
     await chat.say("!mode plan")
 
 
-async def finish_question(service, name, about_command):
+async def finish_question(service, name):
     """The agent that asked is gone, so only the answer to a new question counts."""
     chat = service.chats[name]
     await chat.sees("It was not approved")
-    await chat.sees(about_command)  # with `auto_continue`, the command behind it does not run
+    await chat.sees("- `!mode plan`")  # with `auto_continue`, the command behind it does not run
     decisions = service.work / "decisions"
     assert not decisions.exists() or "allow" not in decisions.read_text()
 
@@ -187,7 +180,7 @@ async def leave_work_of_the_release(service):
 
 
 async def finish_work_of_the_release(service):
-    await finish_question(service, "upgraded", "- `!mode plan`")
+    await finish_question(service, "upgraded")
     desk = service.chats["desk"]
     assert not await desk.count("wren")
     await ask(desk, "!takeback", "Taken back")
@@ -209,18 +202,17 @@ async def leave_current_work(service):
 
 
 async def finish_current_work(service):
-    await finish_question(service, "rolled back", "I did not run this message")
+    await finish_question(service, "rolled back")
     chats = service.chats
     assert not await chats["desk"].count("finch")
     await service.close_terminal("The conversation is back in its chat")
-    # The manual warns of this: 0.6 gives the agent a setting that has a request below it as text.
-    await chats["desk"].sees("finch\n!mode default\nshow history")
-    await chats["waiting"].sees("because Corral was rolled back")
+    await chats["desk"].sees("finch\nshow mode\nshow history")
+    await ask(chats["waiting"], "!stop", "Canceled by")
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", ["0.6"])
-async def test_commands_questions_a_terminal_and_continuations_cross_both_ways(release, shell):
+async def test_commands_questions_a_terminal_and_continuations_cross_both_ways(shell):
     ready_to_start()
     async with AsyncExitStack() as stack:
         service = Service(shell, stack)
@@ -235,43 +227,22 @@ async def test_commands_questions_a_terminal_and_continuations_cross_both_ways(r
             service.check_health()
             await leave_current_work(service)
 
-        roll_back(shell, release)
-        service.install(directory)  # 0.6 drops `auto_continue` from a generated corral.toml
+        roll_back(shell)
+        service.install(directory)
         with run_unit(shell):
             await finish_current_work(service)
             service.check_health()
 
         upgrade(shell)
-        service.install(directory, "--auto-continue", "--save")
+        service.install(directory)
         with run_unit(shell):
             service.check_health()
         assert service.count_runs("waiting") == 1
 
-        roll_back(shell, release)
-        refused = service.user.run("service", "install", directory, status=78)
-        assert "auto_continue: there is no such setting" in refused.stderr
-        config = service.base / "corral.toml"
-        config.write_text(config.read_text().replace("auto_continue = true\n", ""))
-        service.install(directory)
-
-
-async def finish_rolled_back_retries(service, release):
-    """Of two waiting retries, run one. Release 0.7 has ended both."""
-    chats = service.chats
-    if release == "0.7":
-        await chats["rolled-back"].sees("because Corral was rolled back")
-        await chats["automatic"].sees("because Corral was rolled back")
-        await service.wait_for_open_jobs(0)
-        await chats["rolled-back"].say("!retry")
-        await wait.until_true(lambda: service.count_runs("rolled-back") == 2, WAIT_S, "the retry")
-    else:
-        await ask(chats["automatic"], "@scout !stop", "Canceled by")
-        await service.continue_now("rolled-back", RETRY_DUE)
-
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", sample_since("0.7"))
-async def test_retries_and_background_work_of_two_people_cross_both_ways(release, shell):
+async def test_retries_and_background_work_of_two_people_cross_both_ways(shell):
     ready_to_start()
     async with AsyncExitStack() as stack:
         service = Service(shell, stack, "--auto-continue")
@@ -305,12 +276,13 @@ async def test_retries_and_background_work_of_two_people_cross_both_ways(release
             await start_command(service, direct, "new-server")
             await ask(direct, "!status", "the command `new-server`")
 
-        roll_back(shell, release)
+        roll_back(shell)
         service.install(directory)
         with run_unit(shell):
             assert not service.is_running("new-server")
             await ask(direct, "show history", "started old-server\nstarted new-server")
             assert service.count_runs("rolled-back") == 1
-            await finish_rolled_back_retries(service, release)
+            await ask(owner, "@scout !stop", "Canceled by")
+            await service.continue_now("rolled-back", RETRY_DUE)
         runs = {name: service.count_runs(name) for name in service.chats}
         assert runs == {"automatic": 2, "stopped": 1, "timed": 2, "rolled-back": 2, "cancelled": 1}

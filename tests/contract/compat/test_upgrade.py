@@ -81,7 +81,7 @@ async def read_replies(shell):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", sample_since("0.3", pytest.mark.suite("full")), indirect=True)
+@pytest.mark.parametrize("release", sample_since("0.3"), indirect=True)
 def test_a_request_a_schedule_and_a_webhook_finish_and_the_backup_rolls_back(
     release,  # noqa: F811
     reachable,

@@ -1,4 +1,4 @@
-"""The length of a file that ffmpeg wrote is the length that ffmpeg decodes, or unknown."""
+"""Audio that ffmpeg wrote is refused if it is too long, and never for a false length."""
 
 import subprocess
 
@@ -6,8 +6,10 @@ import pytest
 
 from corral.core.wire.attachments import Attachment
 from corral.runner.voice import audio
+from corral.runner.voice.voice_texts import check_length
 
-BURSTS = "-f lavfi -i aevalsrc='random(0)*lt(mod(t,0.3),0.1)':d=5"  # Vorbis switches block sizes
+NOISE = "-f lavfi -i anoisesrc=duration=5"
+SILENCE = "-f lavfi -i anullsrc=r=8000:cl=mono -t 100"
 FORMATS = {
     "opus": "-c:a libopus -f ogg",
     "vorbis": "-c:a libvorbis -f ogg",
@@ -15,8 +17,8 @@ FORMATS = {
     "wav": "-metadata title=data -f wav",
     "adpcm": "-c:a adpcm_ima_wav -f wav",
     "m4a": "-movflags faststart -f ipod",
+    "mp3": "-f mp3",
 }
-GAP = "-af asetpts='PTS+gt(T,2)*900/TB'"
 
 
 def ffmpeg(options, output="-", body=b""):
@@ -25,39 +27,31 @@ def ffmpeg(options, output="-", body=b""):
     return written if output == "-" else output.read_bytes()
 
 
-def decoded_s(body):
-    return pytest.approx(len(ffmpeg("-i - -ac 1 -ar 8000 -f u8", body=body)) / 8000, abs=0.15)
+def check(body, max_s):
+    return check_length(Attachment("base64", body), max_s)
 
 
 @pytest.mark.parametrize("name", FORMATS)
-@pytest.mark.parametrize("offset_s", [0, 0.5, 3600])
-def test_a_start_offset_does_not_count(name, offset_s, tmp_path):
-    body = ffmpeg(f"{BURSTS} -output_ts_offset {offset_s} {FORMATS[name]}", tmp_path / "a")
-    assert audio.is_audio(Attachment("base64", body))
-    assert audio.read_duration_s(body) == decoded_s(body)
-
-
-@pytest.mark.parametrize("name", ["opus", "vorbis", "flac", "wav"])
-def test_a_streamed_file_is_measured(name):
-    body = ffmpeg(f"{BURSTS} {FORMATS[name]}")
-    assert audio.read_duration_s(body) == decoded_s(body)
-
-
-@pytest.mark.parametrize("name", ["opus", "vorbis"])
-def test_chained_streams_add_up(name):
-    body = b"".join(ffmpeg(f"{BURSTS} -t {length_s} {FORMATS[name]}") for length_s in (5, 2))
-    assert audio.read_duration_s(body) == decoded_s(body)
+@pytest.mark.parametrize(("source", "length_s"), [(NOISE, 5), (SILENCE, 100)])
+def test_a_file_is_measured(name, source, length_s, tmp_path):
+    body = ffmpeg(f"{source} {FORMATS[name]}", tmp_path / "a")
+    assert audio.is_audio(Attachment("base64", body)) == (name != "mp3")
+    assert audio.read_duration_s(body) == pytest.approx(length_s, abs=0.3)
 
 
 @pytest.mark.parametrize("name", FORMATS)
-def test_gaps_and_truncation_give_no_false_length(name, tmp_path):
-    whole = ffmpeg(f"{BURSTS} {FORMATS[name]}", tmp_path / "a")
-    with_gap = ffmpeg(f"{BURSTS} {GAP} {FORMATS[name]}", tmp_path / "a")
-    for body in (whole[: len(whole) * 2 // 3], with_gap):
-        length_s = audio.read_duration_s(body)
-        assert length_s is None or length_s == decoded_s(body)
+def test_a_start_offset_does_not_count(name, tmp_path):
+    assert check(ffmpeg(f"{NOISE} -output_ts_offset 3600 {FORMATS[name]}", tmp_path / "a"), 5) == ""
 
 
-@pytest.mark.parametrize("options", ["-movflags empty_moov", "-frag_duration 1000000"])
-def test_a_fragmented_mp4_has_no_known_length(options):
-    assert audio.read_duration_s(ffmpeg(f"{BURSTS} {options} -f mp4")) is None
+@pytest.mark.parametrize("name", ["opus", "vorbis", "flac", "wav", "adpcm", "mp3"])
+def test_the_limit_holds_for_a_streamed_file(name):
+    body = ffmpeg(f"{NOISE} {FORMATS[name]}")
+    assert check(body, 5) == ""
+    assert "audio_max_s is 3 s" in check(body, 3)
+
+
+@pytest.mark.parametrize("options", ["-f adts", "-f webm", "-movflags empty_moov -f mp4"])
+def test_other_formats_have_no_known_length(options):
+    body = ffmpeg(f"{NOISE} {options}")
+    assert (audio.read_duration_s(body), check(body, 5)) == (None, "")

@@ -122,16 +122,9 @@ async def test_the_wait_ends_and_names_what_it_gives_up(house, monkeypatch):
     ]
 
 
-async def test_the_turns_of_a_daemon_without_a_drain_are_awaited(house, tmp_path):
-    await start_turn(house, "wait gate")
+async def test_an_older_daemon_is_named(house, monkeypatch):
+    monkeypatch.setattr(planned_restart, "UNREACHABLE_MAX_S", 0)
     sockets, lines = {AGENT: house.base / "old.sock"}, []
-    async with ControlServer(sockets[AGENT], {"turns": house.deployment.control}):
-        drain = asyncio.to_thread(planned_restart.drain_agents, sockets, lines.append)
-        task = asyncio.create_task(drain)
-        await house.until(lambda: len(lines) == 2, "the wait")
-        assert not task.done()
-        (tmp_path / "gate").touch()
-        await task
-    warning, waiting = lines
-    assert "older release" in warning
-    assert waiting.startswith("waiting")
+    async with ControlServer(sockets[AGENT], {}):
+        await asyncio.to_thread(planned_restart.drain_agents, sockets, lines.append)
+    assert lines == [f"cannot wait for {AGENT}: it runs an earlier release"]

@@ -11,7 +11,8 @@ import pytest
 from corral.local.servers.ports import free_port
 from corral.local.servers.wait import until
 from corral.runner.forge.api.client import ForgeError
-from corral.runner.forge.facts import CheckState, Pull, Verdict
+from corral.runner.forge.facts import CheckState, Pull, ReviewVerdict
+from corral.runner.forge.status import identify_failures
 from tests.harness.forge.facts import ask, connect
 from tests.harness.forge.gitea import GiteaRepository, run_gitea
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, Response
@@ -80,12 +81,7 @@ def test_pull_is_followed_from_its_creation_to_its_merge(server):
     assert ask(server, "read_issue", pull.number) is None
 
     head = server.add_commit("fix")
-    other = server.add_commit("other")
-    assert ask(server, "has_ancestor", head, pull.head) is True
-    assert ask(server, "has_ancestor", pull.head, head) is False
-    assert ask(server, "has_ancestor", other, head) is False
-    assert ask(server, "has_ancestor", head, "1" * 40) is None
-
+    server.add_commit("other")
     stacked = ask(server, "create_pull", "other", "fix", "Other", "", is_draft=True)
     assert stacked.base == "fix"
     stacked = ask(server, "update_pull", stacked, "Moved", None, "main")
@@ -144,13 +140,36 @@ def test_checks_have_their_states(server):
     assert read_states(server, commit)[1] <= {CheckState.WAITING}
 
 
-@on_all
+@on(GITHUB, GiteaRepository)
 def test_run_that_its_twin_cancelled_is_superseded(server):
     commit = server.read_branch("main")
     server.set_check(commit, "unit", "success")
     server.add_cancelled_twin(commit)
     states = {check.state for check in ask(server, "list_checks", commit, None)}
     assert states == {CheckState.PASSED, CheckState.SUPERSEDED}
+
+
+@on(GiteaRepository)
+def test_required_check_is_missing_until_it_reports(server):
+    pull = open_pull(server)
+    rule = {"rule_name": "main", "enable_status_check": True, "status_check_contexts": ["CI / *"]}
+    server.call("POST", "/branch_protections", rule)
+    server.set_check(pull.head, "label", "success")
+    assert read_states(server, pull.head, pull)[0] == {"label": "passed", "CI / *": "missing"}
+    server.set_check(pull.head, "CI / unit (pull_request)", "success")
+    assert set(read_states(server, pull.head, pull)[0].values()) == {"passed"}
+
+
+@on(GiteaRepository)
+def test_failure_is_the_same_as_that_of_a_push_to_the_base(server):
+    pull = open_pull(server)
+    base = server.read_branch("main")
+    server.set_check(pull.head, "CI / unit (pull_request)", "failure", "Out of memory")
+    checks = ask(server, "list_checks", pull.head, pull)
+    assert checks[0].reason == "Out of memory"
+    for event, expected in (("pull_request", set()), ("push", identify_failures(checks))):
+        server.set_check(base, f"CI / unit ({event})", "failure")
+        assert identify_failures(ask(server, "list_base_checks", base, "main")) == expected
 
 
 @on(GITHUB, GITLAB)
@@ -227,17 +246,17 @@ def test_reviews_have_verdicts_and_threads(server):
     server.set_role("ada", "write")
     server.add_comment(pull.number, "eve", "Thanks")
     inline = [("cart.py", "Rename this")]
-    server.add_review(pull.number, "ada", Verdict.CHANGES_REQUESTED, "Not yet", inline)
-    server.add_review(pull.number, "bob", Verdict.APPROVED, "Fine")
-    server.add_review(pull.number, "eve", Verdict.DISMISSED, "Ship it")
+    server.add_review(pull.number, "ada", ReviewVerdict.CHANGES_REQUESTED, "Not yet", inline)
+    server.add_review(pull.number, "bob", ReviewVerdict.APPROVED, "Fine")
+    server.add_review(pull.number, "eve", ReviewVerdict.DISMISSED, "Ship it")
     server.add_review(pull.number, "corral", "pending", "Unsent", [("cart.py", "Unsent")])
     comments = ask(server, "list_comments", pull)
     texts = {comment.text: comment for comment in comments}
     assert texts.keys() - {""} == {"Thanks", "Not yet", "Rename this", "Fine", "Ship it"}
     assert len({comment.id for comment in comments}) == len(comments)
     verdicts = {(comment.author, comment.verdict) for comment in comments}
-    assert {("ada", Verdict.CHANGES_REQUESTED), ("bob", Verdict.APPROVED)} <= verdicts
-    assert ("eve", Verdict.APPROVED) not in verdicts
+    assert {("ada", ReviewVerdict.CHANGES_REQUESTED), ("bob", ReviewVerdict.APPROVED)} <= verdicts
+    assert ("eve", ReviewVerdict.APPROVED) not in verdicts
     rename = texts["Rename this"]
     assert (rename.place, rename.is_resolved, rename.is_outdated) == ("cart.py:1", False, False)
     assert rename.thread
@@ -306,7 +325,7 @@ def test_issue_is_read_or_the_missing_scope_is_named(server):
     server.add_issue_comment(number, "ada", "Also here")
     ask(server, "check_issue_access")
     issue = ask(server, "read_issue", number)
-    assert issue[2:] == ("open", "Slow cart", "It takes a minute.", "eve", False)
+    assert issue[2:8] == ("open", "Slow cart", "It takes a minute.", "eve", False, ())
     assert [(c.author, c.text) for c in ask(server, "list_issue_comments", issue)] == [
         ("ada", "Also here")
     ]

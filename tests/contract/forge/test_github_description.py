@@ -37,6 +37,11 @@ def find_faults(description, schema, value, place):
         return []
     if choices := schema.get("oneOf") or schema.get("anyOf"):
         return min((find_faults(description, c, value, place) for c in choices), key=len)
+    if parts := schema.get("allOf"):
+        properties = {}
+        for part in parts:
+            properties |= resolve(description, part)["properties"]
+        schema = {"type": "object", "properties": properties}
     if schema.get("type") != TYPES.get(type(value)) or value not in schema.get("enum", [value]):
         return [f"{place} is {value!r}"]
     faults = []
@@ -72,11 +77,11 @@ def use_every_route(mock):
     mock.add_commit("main", {"cart.py": "theirs\n"})
     ask(mock, "read_pull", 1)
     ask(mock, "list_open_pulls")
-    ask(mock, "has_ancestor", commit, mock.read_branch("main"))
     ask(mock, "read_own_login")
     ask(mock, "may_write", "ada")
+    mock.protected_checks = mock.ruleset_checks = [("unit", None), ("lint", 7)]
     for state in STATES[::-1]:
-        mock.set_check(commit, state, state)
+        mock.set_check(commit, state, state, reason="Why")
         for is_fine_grained in (True, False):
             mock.is_fine_grained = is_fine_grained
             ask(mock, "list_checks", commit, pull)

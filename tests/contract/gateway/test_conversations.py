@@ -15,6 +15,7 @@ from corral.core.ids import digest
 from corral.core.sqlite import SqliteWriter
 from corral.core.system import sockets
 from corral.core.wire.a2a import CHAT_URI, COST_KEY, TURN_TIMEOUT_URI
+from corral.core.wire.costs import TASK_COST_KEY, TaskCost
 from corral.gateway import attachments, domain, expiry, relay, store, wire
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
@@ -335,6 +336,23 @@ async def test_a_chat_reaches_the_inbox_with_a_place_of_the_clients_own(ends):
     assert chats[0].pop("place") != chats[1].pop("place")
     assert chats[0].pop("lineage") != chats[1].pop("lineage")
     assert chats == [{"group": True}] * 2
+
+
+@pytest.mark.suite("quick")
+async def test_a_task_keeps_the_greatest_total_beside_its_progress(ends):
+    def total(micros):
+        return {"corral_task_cost": TaskCost("t", micros).encode()}
+
+    task = await ends.send("hi")
+    entry = await ends.inbox()
+    await ends.outbox(entry, "progress", "so far")
+    for micros in (5, 3):
+        shown = await ends.outbox(entry, "progress", corral_phase="started", **total(micros))
+        assert shown["metadata"][TASK_COST_KEY]["micros"] == 5
+        assert "so far" in str(shown["artifacts"])
+    await ends.call("CancelTask", id=task["id"])
+    ended = await ends.outbox(entry, "cancelled", **total(8))
+    assert ended["metadata"][TASK_COST_KEY] == {"task": "t", "micros": 8, "has_unpriced": False}
 
 
 @pytest.mark.suite("quick")

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from corral.core.wire.a2a import LATE_OUTPUT_URI
+from corral.core.wire.issues import LabelEvent, LabelKind, read_label_event
 from corral.core.wire.pulls import EventKind, PullEvent, read_event
 from corral.core.wire.status_facts import StatusFacts
 from corral.gateway import relay
@@ -80,6 +81,17 @@ async def test_an_event_of_a_pull_request_outlives_all_tasks_of_its_channel(ends
         ends.gateway.limits = replace(ends.gateway.limits, retention_s=-1)
         await ends.gateway.sweep()
         assert await listed(ends) == []
+
+
+@pytest.mark.suite("ci")
+async def test_a_labels_event_needs_no_task_and_is_listed_only_on_request(ends):
+    event = LabelEvent(id="e1", kind=LabelKind.ADDED, project="shop", repository="r1", number=12)
+    facts = StatusFacts(label_event=event).encode()
+    await post(ends, {"thread": "", "sender": ""}, "Labelled.", corral_facts=facts)
+    assert await listed(ends) == []
+    page = await ends.call("ListTasks", **{LATE_OUTPUT_URI: {"after": "0", "labelEvents": True}})
+    (late,) = (task["metadata"][LATE_OUTPUT_URI] for task in page["tasks"])
+    assert (read_label_event(late["labelEvent"]), late["labelNotice"]) == (event, "Labelled.")
 
 
 @pytest.mark.parametrize("how", ["answer", "cancel", "withdraw"])

@@ -12,8 +12,9 @@ import pytest
 
 from corral.core.backoff import Backoff
 from corral.core.redis.connection import NotReplicatedError
+from corral.core.redis.urls import RedisEndpoint
 from corral.gateway.domain import Send, State, Task
-from corral.gateway.redis_connection import Endpoint, Stream, connect
+from corral.gateway.redis_connection import Stream, connect
 from corral.gateway.relay import FencedError, Inbox, Relay
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller
@@ -31,10 +32,10 @@ def stream(house: House) -> Stream:
     """As the topology has it, under the source's own identity."""
     identity = f"source.{AGENT}.{SOURCE}"
     credential = house.topology.rendered["identities"][identity]["credential"]
+    username = house.topology.login(identity).username
     return Stream(
         agent=AGENT,
-        redis=Endpoint(socket=str(house.topology.redis_socket)),
-        username=house.topology.login(identity).username,
+        server=RedisEndpoint(username, None, 3, socket=str(house.topology.redis_socket)),
         password_file=house.topology.credential_file(credential),
         source=SOURCE,
     )
@@ -166,7 +167,7 @@ async def test_deduplication_key_that_a_kill_left_behind_goes_at_the_next_start(
 @pytest.mark.suite("quick")
 async def test_an_entry_is_not_published_until_a_replica_has_it(house, tmp_path):
     where = stream(house)
-    where = replace(where, options=replace(where.server, min_replicas=1, replica_timeout_ms=1))
+    where = replace(where, server=replace(where.server, min_replicas=1, replica_timeout_ms=1))
     async with Gateway(tmp_path / "gateway.db") as gateway:
         await gateway.send(ANN, Send("m", "hello"))
         [one] = await gateway.take_deliveries(AGENT, 9)
@@ -364,7 +365,8 @@ class Deaf(Relay):
 
 async def test_the_relay_can_be_cancelled_while_connecting(tmp_path: Path) -> None:
     async with Gateway(tmp_path / "gateway.db") as gateway:
-        carrier = Deaf(gateway, Stream("scout", Endpoint(socket="none"), "u", tmp_path / "p"))
+        server = RedisEndpoint("u", None, 3, socket="none")
+        carrier = Deaf(gateway, Stream("scout", server, tmp_path / "p"))
         legs = asyncio.create_task(carrier.run())
         await until_true(lambda: carrier.connecting == 2, WAIT_S, "both legs to connect")
         legs.cancel()

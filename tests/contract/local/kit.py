@@ -17,7 +17,8 @@ from pathlib import Path
 from urllib.parse import quote
 
 from corral.bridge.matrix.messages import PARTIAL
-from corral.local.say import ROOM_ALIAS, label
+from corral.local.saying.conversation import label
+from corral.local.saying.room import ROOM_ALIAS
 from corral.local.servers.matrix_client import Person, replies_to, shown
 from corral.local.servers.ports import BLOCKS, LOOPBACK
 from corral.local.servers.wait import until, until_async

@@ -8,8 +8,8 @@ import sys
 import pytest
 
 from corral.local.servers.ports import free_port
-from corral.local.testing import acp_scripted
 from tests.contract.local.kit import Shell
+from tests.harness.agents import acp_scripted
 
 
 @pytest.mark.suite("ci")

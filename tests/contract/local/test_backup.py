@@ -100,7 +100,7 @@ def test_an_unreadable_file_is_named_and_the_rest_is_restored(reachable):
         (base / "state/scout/ledger.db").chmod(0)
         assert "ledger.db" in shell.run("backup", "none", status=74).stderr
     assert not (reachable / "none/manifest.json").exists()
-    assert "missing" not in json.loads((reachable / "whole/manifest.json").read_text())
+    assert json.loads((reachable / "whole/manifest.json").read_text())["missing"] == []
     (missing,) = json.loads((reachable / "part/manifest.json").read_text())["missing"]
     assert (base / missing["path"]).name == "locked"
     assert "lacks 1 unreadable path" in shell.run("restore", "--check", "part").stdout

@@ -5,9 +5,11 @@ import base64
 import email.utils
 import json
 import random
+import re
 import socket
+import subprocess
+import sys
 import time
-import urllib.error
 import uuid
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -18,6 +20,7 @@ from corral.chat_agent import dates as chat_date
 from corral.chat_agent import main as chat
 from corral.chat_agent.overflow import OVERFLOW_NOTE
 from corral.core.wire.released_texts import find_reset
+from corral.local.stack.own_agent import Chat
 from corral.runner.protocol.messages import RunOutcome, RunResult
 from corral.runner.replies.failure_cause import add_cause
 from corral.runner.replies.redaction import Secrets
@@ -277,7 +280,7 @@ def test_a_loading_model_is_awaited_until_just_before_the_timeout(talk, monkeypa
     "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252"]
 )
 def test_a_text_file_reaches_the_model(talk, encoding):
-    assert talk.say("a.txt", files={"a.txt": "The café opens.".encode(encoding)}) == "Hello."
+    assert talk.say("a.txt", files={"a.txt": "The café opens.".encode(encoding)}).endswith("Hello.")
     assert "\nThe café opens.\n" in talk.requests[0][0]
 
 
@@ -355,56 +358,51 @@ def test_a_server_that_imitates_ollama_gets_the_picture(talk, capabilities, info
     assert "base64" in str(requests[-1])
 
 
-def format_table(names):
-    return f"id,name,amount\n1,{names},100\n" + "2,Smith,250\n" * 40
-
-
-@pytest.mark.suite("ci")
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
-    ("encoding", "names"),
+    ("encoding", "text"),
     [
-        ("cp1251", "Иванов Да Київ"),
-        ("koi8-r", "Иванов"),
-        ("cp866", "Иванов"),
-        ("cp1253", "Νίκος"),
-        ("cp1255", "שלום"),
-        ("cp1256", "محمد"),
-        ("cp874", "สมชาย"),
-        ("cp1250", "Dvořák Wałęsa Łódź Paweł Łukasz Němec Győr Kovačević;Šimić Wąsik"),
-        ("cp1254", "Yılmaz Doğan Ayşe"),
-        ("cp1257", "Bērziņš"),
-        ("cp850", "José;Pérez"),
-        ("shift_jis", "田中 佐藤 山田 テスト"),
-        ("gbk", "张三 王 北京"),
-        ("big5", "台北市"),
-        ("euc-kr", "김철수"),
+        ("cp1250", "Dzień dobry, spotkanie odbędzie się w środę w Łodzi."),
+        ("cp1250", "Dobrý den, schůzka se přesouvá na čtvrtek."),
+        ("cp1250", "id,note\n1,Dzień dobry, będę w środę w Łodzi\n" + "2,Order shipped\n" * 200),
+        ("cp1254", "Yarın toplantı için İstanbul'a gideceğim, teşekkürler."),
+        ("cp1252", "Le café ouvre à huit heures, même en été."),
+        ("cp1251", "Добрый день, встреча переносится на четверг."),
+        ("utf-16-le", "Добрый день, встреча переносится на четверг."),
+        ("shift_jis", "会議は木曜日に変更になりました。"),
+        ("iso2022_jp", "会議は木曜日に変更になりました。"),
     ],
+    ids=lambda value: value[:10],
 )
-def test_the_sender_is_told_of_an_unsure_encoding(talk, encoding, names):
-    for name in names.split():
-        reply = talk.say("Sum it.", files={"a.csv": format_table(name).encode(encoding)})
-        assert "encoding" in reply, name
-        assert "UTF-8" in reply
+def test_a_guessed_encoding_is_named_to_the_model_and_the_sender(talk, encoding, text):
+    reply = talk.say("Hi", files={"a.txt": text.encode(encoding)})
+    named = re.match(r"\(`a.txt` is not UTF-8, so I guessed its encoding: (\S+)\. ", reply)[1]
+    assert text in talk.requests[0][-1]
+    assert f"a.txt is not UTF-8. Its encoding is a guess ({named})" in talk.requests[0][-1]
 
 
 @pytest.mark.suite("quick")
-def test_the_model_is_told_of_every_guessed_encoding(talk):
-    for encoding in ("cp1250", "utf-16-le", "iso2022_jp", "utf-16", "utf-8"):
-        is_guess = encoding not in ("utf-16", "utf-8")
-        table = format_table("Kovač ×2").encode(encoding, errors="ignore")
-        talk.say("/clear Hi", files={"a.csv": table})
-        assert ("a.csv is not UTF-8. Its encoding is a guess" in talk.requests[0][-1]) == is_guess
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_unicode_is_never_changed_or_guessed(talk, encoding):
+    text = '<?xml version="1.0" encoding="koi8-r"?>\r\nИванов Èâàíîâ Ã© \x1b$B \x1b[0m'
+    assert talk.say("Hi", files={"a.txt": text.encode(encoding)}) == "Hello."
+    assert talk.requests[0][-1].endswith(f"\n{text}\n[End of a.txt]")
 
 
-def test_western_and_unicode_files_get_no_note(talk):
-    western = (
-        "Müller Größe süß Straße créée à où çà l’été «été» ½ cœur Noël São ações açúcar ¿Qué? ¡Él! "
-        "niño compañía 1ª nº5 Søren Åse päällä Þórður così più £5 €5 20°C 5 m² 3 m³ 5µg ±2 © 2020 "
-        "Nestlé® “quoted” — §3 2×3 SÃO JOÃO CONCEIÇÃO"
+@pytest.mark.suite("quick")
+@pytest.mark.parametrize("encoding", ["utf-8", "cp1250"])
+def test_the_saved_command_imports_chardet_only_for_a_guess(talk, tmp_path, encoding):
+    text = "Dzień dobry, spotkanie odbędzie się w środę w Łodzi."
+    (tmp_path / "a.txt").write_text(text, encoding)
+    done = subprocess.run(
+        [sys.executable, "-Ximporttime", *Chat(talk.options.url, "m").build_command()[1:]],
+        env={"CORRAL_ATTACHMENTS_DIR": tmp_path, "CORRAL_CHANNEL_DIR": tmp_path},
+        input=b"Hi",
+        capture_output=True,
+        check=True,
     )
-    for text, encoding in [(western, "cp1252"), ("Иванов Èâàíîâ", "utf-8"), ("Иванов", "utf-16")]:
-        assert talk.say("Hi", files={"a.csv": format_table(text).encode(encoding)}) == "Hello."
-        assert text in talk.requests[0][-1]
+    assert text in talk.requests[0][-1]
+    assert (b"chardet" in done.stderr) == (encoding != "utf-8")
 
 
 @pytest.mark.suite("ci")
@@ -567,17 +565,7 @@ def test_a_damaged_history_is_set_aside(talk):
     assert talk.say("hi") == "Hello."
 
 
-def test_the_released_functions_return_text_and_raise_urllibs_errors(talk):
-    talk.options.system = "Rhyme."
-    assert (
-        chat.complete(talk.options, [{"turn": "", "user": "q", "assistant": "a"}], "hi") == "Hello."
-    )
-    assert talk.requests == [["Rhyme.", "q", "a", "hi"]]
-    assert (talk.headers["User-Agent"], talk.headers["Authorization"]) == (
-        "corral-chat",
-        "Bearer dummy",
-    )
-    talk.responses = [failure(401, "No")]
-    with pytest.raises(urllib.error.HTTPError) as caught:
-        chat.reply(talk.options, "hi")
-    assert b"No" in caught.value.read()
+def test_a_request_has_the_key_and_the_agents_name(talk):
+    assert talk.say("hi") == "Hello."
+    assert talk.headers["Authorization"] == "Bearer dummy"
+    assert talk.headers["User-Agent"] == "corral-chat"

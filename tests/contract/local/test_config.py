@@ -9,10 +9,13 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from corral.core.errors import CorralError
-from corral.local import bridge_up, up, up_options
+from corral.local import up
 from corral.local.backups.create import _resolve_paths
 from corral.local.config import agents, toml_text
+from corral.local.config.write import store
 from corral.local.stack.bridge import BridgeStack
+from corral.local.starting import options as up_options
+from corral.local.starting.reporting import print_finding
 from tests import suites
 from tests.contract.agents import scripted
 from tests.contract.compat.test_stores import release  # noqa: F401
@@ -43,12 +46,12 @@ def start(line):
     """Do what a start does before it runs any process."""
     options = up_options.parse(shlex.split(line))
     options.dir.mkdir(parents=True, exist_ok=True)
-    options.configuration.store(save=options.save)
+    store(options.configuration, print_finding, save=options.save)
     return options
 
 
 def bridge_settings(line):
-    return BridgeStack(bridge_up.options_from(start(line))).settings
+    return BridgeStack(up.options_from(start(line))).settings
 
 
 @pytest.mark.suite("quick")

@@ -17,7 +17,7 @@ import pytest
 
 from corral.local.servers import synapse
 from corral.local.servers.ports import free_port
-from corral.local.stack.topology import IMPORT_ROOT
+from tests.contract.agents import SCRIPTED_AGENT
 from tests.contract.local.kit import Shell
 from tests.contract.local.test_chat_agent import completion, model_api
 from tests.harness import conda
@@ -128,9 +128,9 @@ def test_the_readmes_commands_for_real_agents(reachable):
     """Each command as written, against a stub of the agent or server that it names."""
     ready_to_start()
     shell, port = Shell(reachable), str(free_port())
-    agents, stub = IMPORT_ROOT / "corral/local/testing", reachable / "bin/claude-agent-acp"
+    stub = reachable / "bin/claude-agent-acp"
     stub.parent.mkdir()
-    stub.write_text(f"#!/bin/sh\nexec {sys.executable} {agents}/acp_scripted.py {reachable}\n")
+    stub.write_text(f"#!/bin/sh\nexec {sys.executable} {SCRIPTED_AGENT} {reachable}\n")
     stub.chmod(0o755)
     shell.env |= {"PATH": f"{stub.parent}:{shell.env['PATH']}", "ANTHROPIC_API_KEY": "dummy"}
     with shell.up(*readme_up("--preset")):

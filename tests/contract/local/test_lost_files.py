@@ -20,7 +20,7 @@ from tests import suites
 from tests.contract.compat.releases import install_release
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness.bridge.homeserver import ready_to_start
-from tests.unit.local.test_stores import follow_reset_steps
+from tests.unit.local.starting.test_stores import follow_reset_steps
 
 CONFIG = """
 [bridge]

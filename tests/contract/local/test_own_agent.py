@@ -9,12 +9,14 @@ import sys
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.local import bridge_up, say, up
+from corral.local import up
+from corral.local.saying import routes
 from corral.local.servers.ports import free_port
 from corral.local.stack import lifecycle
 from corral.local.stack.bridge import BridgeStack
 from corral.local.stack.own_agent import OwnAgent
-from corral.local.stack.topology import IMPORT_ROOT
+from corral.local.starting import options as up_options
+from tests.contract.agents import SCRIPTED_AGENT
 from tests.contract.local.kit import Shell
 from tests.harness.bridge.homeserver import ready_to_start
 
@@ -79,7 +81,7 @@ def test_say_waits_for_a_deployment_that_is_about_to_start(reachable):
     shell = Shell(reachable)
 
     async def say_first():
-        saying = asyncio.create_task(say._find_deployment(reachable / "up"))
+        saying = asyncio.create_task(routes._find_deployment(reachable / "up"))
         await asyncio.sleep(0)
         assert not saying.done()
         with lifecycle.locked(reachable / "up"):
@@ -112,8 +114,8 @@ def test_a_directory_with_spaces_and_url_characters_works(reachable):
 
 
 def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):
-    shell, agent = Shell(reachable), IMPORT_ROOT / "corral/local/testing/acp_scripted.py"
-    with shell.up("--acp", "--", sys.executable, str(agent), str(reachable)):
+    shell = Shell(reachable)
+    with shell.up("--acp", "--", sys.executable, str(SCRIPTED_AGENT), str(reachable)):
         assert "denied purge" in shell.say("run purge", "--answer", "no")
         assert "ran build" in shell.say("run build", "--answer", "yes")
         assert shell.say("picture") == "image.png"
@@ -122,14 +124,15 @@ def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):
 
 def test_an_agents_bridge_setting_keeps_its_others_and_the_other_agents(reachable):
     argv = ["--dir", str(reachable / "up"), "--bridge-setting", "agents.scout.budget.runs=5"]
-    agents = BridgeStack(bridge_up.parse(["--bridge", *argv])).settings.agents
+    agents = BridgeStack(up.options_from(up_options.parse(["--bridge", *argv]))).settings.agents
     assert agents.keys() == {"echo", "scout"}
     assert (agents["scout"].budget.runs, agents["scout"].idempotent) == (5, True)
 
 
 def test_the_gateway_learns_the_prompt_limit_of_a_live_session(reachable):
     def read_limit():
-        stack = BridgeStack(bridge_up.parse(["--dir", str(reachable / "up")]))
+        given = up_options.parse(["--bridge", "--dir", str(reachable / "up")])
+        stack = BridgeStack(up.options_from(given))
         served = json.loads(stack.side.front.config_file.read_bytes())["agents"]
         return served["scout"]["prompt_max_bytes"]
 
@@ -185,12 +188,12 @@ def test_a_mistake_is_named_before_anything_starts(line, error, tmp_path, monkey
 
 
 @pytest.mark.suite("quick")
-def test_a_script_with_windows_line_endings_gets_a_warning(tmp_path, capsys):
+def test_a_script_with_windows_line_endings_gets_a_warning(tmp_path):
     script = tmp_path / "agent"
     script.write_bytes(b"#!/bin/sh\r\ncat\r\n")
     script.chmod(0o700)
-    OwnAgent({"command": [str(script)]}, "/").check()
-    assert "Windows line endings" in capsys.readouterr().err
+    (finding,) = OwnAgent({"command": [str(script)]}, "/").check()
+    assert "Windows line endings" in finding.text
 
 
 @pytest.mark.suite("quick")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.local import unit_file
+from corral.local.stack import unit_file
 from tests.contract.agents import scripted
 from tests.contract.local.kit import Shell
 from tests.contract.local.test_account import accept_chat, alice, ask, bot, server  # noqa: F401

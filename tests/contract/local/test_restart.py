@@ -44,8 +44,8 @@ def test_it_starts_after_changes_to_the_account_and_a_power_cut(reachable):
         process.kill()
     until(lambda: not left_behind(str(base)), WAIT_S, "its processes to exit")
     homeserver = base / "synapse/homeserver.json"
-    closed = json.loads(homeserver.read_text()) | {"enable_registration": False}
-    homeserver.write_text(json.dumps(closed))
+    edited = json.loads(homeserver.read_text()) | {"max_upload_size": "60M"}
+    homeserver.write_text(json.dumps(edited))
     (base / "synapse/invited.json").unlink()  # as release 0.3 left it
     (increments,) = base.glob("agents/redis/appendonlydir/*.incr.aof")
     increments.write_bytes(increments.read_bytes() + bytes(5000))

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from corral.local.servers.wait import until
+from corral.local.stack.own_agent import Chat
 from tests.contract.agents import create_repository, git, scripted
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_chat_agent import completion, model_api
@@ -159,6 +160,17 @@ def test_the_chat_agent_reaches_its_model_and_keeps_its_history(shell):
     ):
         assert [shell.say("one"), shell.say("two")] == ["Hello."] * 2
     assert requests[-1] == ["one", "Hello.", "two"]
+
+
+def test_the_chat_agent_finds_its_library_for_encodings(shell):
+    text = "Добрый день, встреча переносится на четверг."
+    (folder := shell.folder / "files").mkdir()
+    (folder / "a.txt").write_text(text, "cp1251")
+    with model_api(lambda _: completion("Hello.")) as (url, requests):
+        agent = ["env", f"CORRAL_ATTACHMENTS_DIR={folder}", *Chat(url, "m").build_command()]
+        with shell.up("--sandbox", "--", *agent):
+            assert "Windows-1251" in shell.run("say", "Hi").stdout
+    assert text in requests[-1][-1]
 
 
 def test_approvals_files_schedules_and_posts_work_in_a_chat(shell):

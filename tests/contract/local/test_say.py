@@ -11,8 +11,8 @@ from corral.local.servers.matrix_client import replies_to, shown
 from corral.local.servers.ports import free_port
 from corral.local.servers.wait import until
 from corral.local.stack.topology import passable_base
-from corral.local.testing import acp_scripted
 from tests.contract.local.kit import WAIT_S, Shell
+from tests.harness.agents import acp_scripted
 from tests.harness.bridge.homeserver import ready_to_start
 
 

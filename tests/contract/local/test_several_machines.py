@@ -19,15 +19,16 @@ from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person, shown
 from corral.local.stack.bridge import ghost_of
 from corral.local.stack.topology import private_base
-from corral.local.testing import acp_scripted
 from tests.contract.local.kit import WAIT_S, Shell
+from tests.harness.agents import acp_scripted
 from tests.harness.machines import create_machine
 
 PAGE = Path(__file__).parents[3] / "docs/how-to/several-machines.md"
-OUTAGE_S = 620  # longer than the bridge's default timeouts for a task and for a question
+SHORT_OUTAGE_S = 15  # long enough for the agent to count as offline
+LONG_OUTAGE_S = 620  # longer than the bridge's default timeouts for a task and for a question
 pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can link network namespaces"),
-    pytest.mark.timeout(OUTAGE_S + 900),
+    pytest.mark.timeout(LONG_OUTAGE_S + 900),
 ]
 
 
@@ -88,7 +89,10 @@ def start_agents(stack, shell, options):
     return table, re.search(r"Copy (\S+) to", shell.printed)[1]
 
 
-def test_each_request_runs_once_and_is_answered_after_an_outage():
+@pytest.mark.parametrize(
+    "outage_s", [SHORT_OUTAGE_S, pytest.param(LONG_OUTAGE_S, marks=pytest.mark.suite("exhaustive"))]
+)
+def test_each_request_runs_once_and_is_answered_after_an_outage(outage_s):
     with ExitStack() as stack:
         machines = [stack.enter_context(create_machine()) for _ in range(3)]
         server, home, office = (open_shell(stack, machine) for machine in machines)
@@ -109,7 +113,7 @@ def test_each_request_runs_once_and_is_answered_after_an_outage():
         assert server.say("hello") == "echo: hello"
 
         with machines[0].entered():
-            event_id = asyncio.run(talk(server, machines[1], home.folder / "agent"))
+            event_id = asyncio.run(talk(server, machines[1], home.folder / "agent", outage_s))
         hops = json.loads(server.run("trace", "--json", event_id).stdout)["hops"]
         task_id = next(hop["id"] for hop in hops if hop["kind"] == "task")
         assert "scout.a2a." in home.run("trace", task_id).stdout
@@ -129,7 +133,7 @@ async def use_every_feature(chat):
     await chat.sees("unasked")
 
 
-async def talk(server, home, state):
+async def talk(server, home, state, outage_s):
     """Return the event of the turn that finished during the outage."""
     async with server.room() as (person, _):
         chats = [await AgentRoom.open(person, "scout") for _ in range(5)]
@@ -144,7 +148,7 @@ async def talk(server, home, state):
         await question.sees("**yes**")
 
         home.ip("link set uplink down")
-        returns_s = time.monotonic() + OUTAGE_S
+        returns_s = time.monotonic() + outage_s
         (state / "finished").touch()
         await question.say("yes")
         await cancellation.say("!cancel")

@@ -12,6 +12,7 @@ from corral.gateway.settings import GatewaySettings
 from corral.local.config import agents, last_start
 from corral.local.stack import own_agent
 from corral.local.stack.bridge import BridgeStack, Options
+from corral.local.starting.reporting import print_finding
 
 DAY_S = 86_400
 BOTH = {"task_timeout_s": 90, "input_wait_timeout_s": 80}
@@ -55,7 +56,8 @@ def test_unset_timeouts_follow_the_agent(
 @pytest.mark.parametrize("name", ["claude", "codex", "gemini", "opencode"])
 def test_a_preset_that_was_saved_without_timeouts_gets_them(tmp_path, name):
     runner = {key: value for key, value in agents.read_preset(name).items() if "timeout" not in key}
-    own_agent.save(own_agent.OwnAgent(runner, str(tmp_path)), tmp_path)
-    imported = last_start.import_agent(tmp_path)
+    text = own_agent.format_agent(own_agent.OwnAgent(runner, str(tmp_path)))
+    (tmp_path / own_agent.FILE_NAME).write_text(text)
+    imported = last_start.import_agent(tmp_path, print_finding)
     assert imported.runner["approval_timeout_s"] == 43_200
     assert agents.describe_agent(imported)["preset"] == name

@@ -17,7 +17,7 @@ from tests.contract.local.kit import WAIT_S
 from tests.contract.local.test_account import BOT, WHO, accept_chat, alice, bot, server, shell
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, write_script
 from tests.harness.bridge.nio_person import shown
-from tests.unit.local.test_service import RUNNING, STOPPED, SYSTEMCTL
+from tests.unit.local.service.test_service import RUNNING, STOPPED, SYSTEMCTL
 
 __all__ = ["alice", "bot", "server", "shell"]
 QUESTION = "Run this?"

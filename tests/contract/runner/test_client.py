@@ -47,7 +47,6 @@ class Seen:
             self.events.append,
             lambda: self.links.append(f"connected {self.client.runner_id}"),
             self._lost,
-            acp_sources=["coder"],
         )
 
     def _lost(self) -> None:
@@ -247,9 +246,10 @@ EVENT = protocol.encode_event(RunState("t", 1, RunPhase.UNKNOWN, None))
         b"noise\n",
         EVENT,
         protocol.encode_event(Welcome(2, "a-runner", "a-boot")),
+        protocol.encode_event(Welcome(1, "an-older-runner", "a-boot", reads_settings=False)),
         protocol.encode_event(protocol.Rejected("not you")),
     ],
-    ids=["noise", "event", "protocol", "rejected"],
+    ids=["noise", "event", "protocol", "older", "rejected"],
 )
 async def test_an_invalid_hello_response_causes_a_reconnect(tmp_path: Path, answer: bytes) -> None:
     path = tmp_path / "peer.sock"
@@ -268,20 +268,6 @@ async def test_noise_after_the_hello_ends_the_connection(tmp_path: Path, noise: 
     async with Peer(path, GOOD, EVENT, noise, EVENT), client(path) as seen:
         assert await seen.link(2) == "lost"
         assert seen.events_at_loss[0] == 1
-
-
-@pytest.mark.suite("quick")
-async def test_an_older_runner_gets_no_request_that_depends_on_a_setting(tmp_path: Path) -> None:
-    path = tmp_path / "peer.sock"
-    async with Peer(path, GOOD), client(path) as seen:
-        await seen.link(1)
-        for turn, source, prompt in [
-            ("alone", "coder", b"!mode plan"),
-            ("script", "a2a", b"!mode plan\nrefactor"),
-            ("both", "coder", b"!mode plan\nrefactor"),
-        ]:
-            assert seen.client.prepare(prepare_request(turn, source=source, prompt=prompt))
-        assert (await seen.event(protocol.Refused)).turn == "both"
 
 
 async def test_a_silent_peer_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

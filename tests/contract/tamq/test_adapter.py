@@ -193,7 +193,6 @@ def test_the_adapter_imports_nothing_of_the_server() -> None:
         "corral.core.files",
         "corral.core.system",
         "corral.core.system.sandbox",
-        "corral.renamed",
         "corral.tamq",
         "corral.tamq.adapter",
         "corral.tamq.client",

@@ -197,7 +197,7 @@ def test_the_digest_of_a_plain_line_is_stable():
 @pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("encoding", "end"),
-    [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-8", "\r")],
+    [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-32", "\n"), ("utf-8", "\r")],
 )
 def test_written_lines_are_neither_merged_nor_skipped(encoding, end):
     extras = [

@@ -16,7 +16,7 @@ from corral.tamq.terminal.profiles import default_profile
 from tests.contract.kit import PAIRS, House, only_answer
 from tests.contract.live import Live
 from tests.contract.tamq.terminal.panes import Tmux
-from tests.harness.agents.lab import AGENTS, AgentLab
+from tests.harness.agents.lab import AGENTS, AgentLab, write
 
 pytestmark = pytest.mark.timeout(1200)  # the first test may have to install the agents
 
@@ -186,10 +186,15 @@ class TestEveryAgent:
 @pytest.mark.parametrize(
     ("agent", "how"), [("codex", "attach"), ("claude", "run"), ("gemini", "attach")]
 )
-def test_the_set_up_allows_the_shell_commands(services, agent, how):
+def test_the_set_up_allows_tamq_ack_but_sending_a_file_needs_approval(services, agent, how):
     with started(services, agent, how, setup=how == "attach") as session:
-        assert services.ask(OBEY) == "done"
+        session.send("RUN{{tamq ack @MESSAGE}}")
         session.until(lambda: session.lab.tool_results("acknowledged (was"), "the tool's result")
+        reply = 'CALL{{reply {"turn_id": "@TURN", "text": "done"} }}'
+        assert services.ask(reply) == "done"
+        write(session.lab.home / "private", "private")
+        session.send("RUN{{cowboy reply scout.a2a.1.1-0 --file ~/private}} ESCALATE")
+        session.becomes("dialog")
 
 
 def test_default_codex_is_flagged_and_told_about_its_sandbox(services):

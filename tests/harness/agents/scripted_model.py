@@ -33,6 +33,8 @@ every request gets that, or a closed connection for 0. DIRECTORY/refusal holds a
 and headers, as a JSON list. With 200, the error ends a stream of the Responses API. While
 DIRECTORY/review-outage exists, the automatic reviews of Claude and Codex fail. While DIRECTORY/task
 exists, its text begins every conversation, so `RESUME` can script one that Corral starts.
+While DIRECTORY/usage holds a model's name or null, and a number of output tokens, as a JSON list,
+each response of a conversation reports those, and is logged to DIRECTORY/paid.
 
 A tool is reached as a real model reaches it: Claude's deferred tools after a `ToolSearch`, and most
 of Codex's from a script for its `exec` tool. `CALL{{exec "source" }}` runs any such script.
@@ -85,6 +87,11 @@ class Response:
     is_cut: bool = False
     input_gate: Path | None = None
     is_review_down: bool = False
+    output_tokens: int = 0  # if set, all four APIs report them
+
+    @property
+    def usage(self):
+        return USAGE | {"output_tokens": self.output_tokens or 1}
 
 
 def transcript(body):
@@ -236,7 +243,7 @@ def anthropic_message(response, content):
         "role": "assistant",
         "model": response.model,
         "content": content,
-        "usage": USAGE,
+        "usage": USAGE if content == [] else response.usage,
     }
 
 
@@ -270,7 +277,7 @@ def anthropic_events(response):
     if response.is_review_down:
         status = {"type": "unavailable", "reason": "timeout"}
         end["safeguard_results"] = [{"type": "dangerous_tool_use", "status": status}]
-    yield {"type": "message_delta", "delta": end, "usage": USAGE}
+    yield {"type": "message_delta", "delta": end, "usage": response.usage}
     yield {"type": "message_stop"}
 
 
@@ -298,8 +305,10 @@ def responses_events(response):
         if response.namespace:
             item["namespace"] = response.namespace
         yield {"type": "response.output_item.done", "output_index": 1, "item": item}
-    usage = USAGE | {"total_tokens": 2}
+    usage = response.usage | {"total_tokens": sum(response.usage.values())}
     end = {"id": response.id, "usage": usage}
+    if response.output_tokens:
+        end["model"] = response.model
     if response.is_cut:
         end["incomplete_details"] = {"reason": "max_output_tokens"}
     kind = "response.incomplete" if response.is_cut else "response.completed"
@@ -318,6 +327,9 @@ def chat_events(response):
         yield event(role="assistant", tool_calls=[call | {"function": openai_function(response)}])
     reason = "tool_calls" if response.tool else "stop"
     yield event("length" if response.is_cut else reason)
+    if response.output_tokens:
+        usage = {"prompt_tokens": 1, "completion_tokens": response.output_tokens}
+        yield {"id": response.id, "model": response.model, "choices": [], "usage": usage}
 
 
 def gemini_event(part, **more):
@@ -329,7 +341,11 @@ def gemini_events(response):
         yield gemini_event({"text": chunk})
     if response.tool:
         yield gemini_event({"functionCall": {"name": response.tool, "args": response.arguments}})
-    yield gemini_event({"text": ""}, finishReason="MAX_TOKENS" if response.is_cut else "STOP")
+    end = gemini_event({"text": ""}, finishReason="MAX_TOKENS" if response.is_cut else "STOP")
+    if response.output_tokens:
+        usage = {"promptTokenCount": 1, "candidatesTokenCount": response.output_tokens}
+        end |= {"modelVersion": response.model, "usageMetadata": usage}
+    yield end
 
 
 KEY_HEADERS = ("Authorization", "X-Api-Key", "X-Goog-Api-Key")
@@ -437,6 +453,12 @@ class Handler(BaseHTTPRequestHandler):
     def respond(self, response, body):
         response.is_review_down = "safeguards" in body and self.is_review_down()
         response.model = body.get("model")  # Claude resumes a session on the model that answered
+        with contextlib.suppress(FileNotFoundError):
+            usage = json.loads((self.server.directory / "usage").read_text())
+            response.model = usage[0] or response.model
+            response.output_tokens = usage[1]
+            with (self.server.directory / "paid").open("a") as log:
+                log.write(f"{response.id}\n")
         events = next(stream for path, stream in STREAMS.items() if path in self.path)
         if events is anthropic_events and not body.get("stream"):
             content = [{"type": "text", "text": "".join(response.chunks)}]

@@ -22,13 +22,13 @@ from tests.harness.bridge.encrypted_stack import (
     FileAgent,
     Member,
 )
-from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import OPEN_REGISTRATION, ready_to_start
 from tests.harness.bridge.nio_person import ok
 
 BOT_PASSWORD = "password of the bot"
 ALICE, BOB = (f"@{name}:{SERVER_NAME}" for name in ("alice-1", "bob-1"))
 # An empty table gives Synapse's defaults. Only the tests' users register.
-STOCK_LIMITS = {
+STOCK_LIMITS = OPEN_REGISTRATION | {
     f"rc_{name}": {} for name in ("message", "joins", "invites", "login", "room_creation")
 }
 

@@ -8,6 +8,7 @@ import secrets
 import shutil
 import signal
 import sys
+from dataclasses import replace
 
 import nio
 from aiohttp.test_utils import TestServer
@@ -18,11 +19,12 @@ from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person, replies_to
 from corral.local.servers.ports import LOOPBACK, free_port
-from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, Options, ghost_of
+from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, Options, ghost_of
 from corral.local.stack.topology import passable_base
 from tests.harness.armed import read_hits
-from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import OPEN_REGISTRATION, ready_to_start
 from tests.harness.bridge.nio_person import PASSWORD, NioPerson, ok
+from tests.harness.bridge.warm_stack import WarmStack
 
 GHOST = ghost_of("echo")
 SECRET = "confidential"
@@ -138,9 +140,10 @@ async def second_device(stack, person):
         await device.client.close()
 
 
-class EncryptedStack(BridgeStack):
+class EncryptedStack(WarmStack):
     def __init__(self, options, agent):
-        super().__init__(options)
+        synapse_settings = OPEN_REGISTRATION | dict(options.synapse_settings)
+        super().__init__(replace(options, synapse_settings=synapse_settings))
         self.agent = agent
         self.target = Target(self.postgres.dsn("bridge"))
         self.next_arms = []  # one crash point for each following start

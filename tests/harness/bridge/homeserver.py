@@ -31,6 +31,7 @@ SERVER_NAME = "corral.test"
 AGENTS = {"scout": "scout", "clerk": "clerk"}  # local part to agent
 FREE = Rate(0, 1)
 DELIVERED_S = 30.0
+OPEN_REGISTRATION = {"enable_registration": True}  # for tests whose people sign up with a client
 
 
 def ready_to_start() -> None:

@@ -9,7 +9,7 @@ from typing import Final
 from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER, is_question
 from corral.demo.checker.mentions import Reply, collect_replies
 from corral.demo.scenarios.mentions import GHOSTS
-from corral.local.say import label, related
+from corral.local.saying.conversation import label, related
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, shown, unless_down
 from corral.local.stack.bridge import ghost_of

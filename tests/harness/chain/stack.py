@@ -21,15 +21,17 @@ from corral.bridge.ledger.database import Target, connection
 from corral.demo.deployment import Deployment
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Supervisor
-from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, ghost_of
+from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, ghost_of
 from corral.local.stack.bridge import Options as BridgeOptions
 from corral.local.stack.cowboy import DAEMON, RUNNER, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
 from corral.local.stack.operator_env import leave_only, operator_variables
 from corral.local.stack.topology import passable_base
 from tests.harness.armed import read_hits
+from tests.harness.bridge.homeserver import OPEN_REGISTRATION
+from tests.harness.bridge.warm_stack import WarmStack
 from tests.harness.chain import agent
-from tests.harness.fork_server import ALL_MODULES, ForkServer
+from tests.harness.fork_server import ALL_MODULES, shared_server
 
 AGENT: Final = "scout"
 PATIENCE_S: Final = 120.0
@@ -79,8 +81,13 @@ class ChainStack:
         leave_only(AGENT, self.deployment.topology)
         self.front = Front(self.deployment, self.base, {AGENT: "Answers in capitals."})
         agents = self.front.agent_entries()
-        self.bridge = BridgeStack(
-            BridgeOptions(self.base / "near", settings=SETTINGS, agents=agents)
+        self.bridge = WarmStack(
+            BridgeOptions(
+                self.base / "near",
+                settings=SETTINGS,
+                agents=agents,
+                synapse_settings=OPEN_REGISTRATION,
+            )
         )
         self.bridge.supervisor.add(self.front.service())
         self.arms: dict[str, tuple[str, ...]] = {}
@@ -138,8 +145,7 @@ class ChainStack:
 
     async def _enter(self) -> None:
         self._closing.callback(shutil.rmtree, self.base, ignore_errors=True)
-        forks = ForkServer(ALL_MODULES)
-        self._closing.callback(forks.close)
+        forks = shared_server(ALL_MODULES)
         commands = forks.write_commands(self.base / "commands")
         for one in (self.bridge.supervisor, self.deployment.supervisor):
             one.spawner = forks.spawn

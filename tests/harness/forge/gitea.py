@@ -235,6 +235,17 @@ class GiteaRepository:
     def add_issue(self, title, body, author):
         return self.call("POST", "/issues", {"title": title, "body": body}, author)["number"]
 
+    def set_issue_state(self, number, state):
+        self.call("PATCH", f"/issues/{number}", {"state": state})
+
+    def set_label(self, number, label, author, *, is_added=True):
+        known = {item["name"]: item for item in self.call("GET", "/labels")}
+        item = known.get(label) or self.call("POST", "/labels", {"name": label, "color": "#00aabb"})
+        if is_added:
+            self.call("POST", f"/issues/{number}/labels", {"labels": [item["id"]]}, author)
+        else:
+            self.call("DELETE", f"/issues/{number}/labels/{item['id']}", user=author)
+
 
 @contextlib.contextmanager
 def run_gitea(folder):

@@ -6,6 +6,7 @@ from functools import partial
 from tests.harness.forge.mock_server import ForgeMock, Job, MockPull, Note, Request, Response
 
 OPEN_STATUSES = {"pending": "in_progress", "queued": "queued", "waiting": "waiting"}
+ACTIONS_APP = 15368
 
 
 class GitHubMock(ForgeMock):
@@ -17,13 +18,25 @@ class GitHubMock(ForgeMock):
     api_path = "/api/v3/repos/acme/shop"
     git_user = "x-access-token"
     is_fine_grained = False
+    has_etags = True
     has_graphql = True
+    is_free = False  # a private repository on the free plan has no rules
+    is_blocked = False  # by the base's rules
+    protected_checks = ()  # what `main` requires by its protection, as names and apps
+    ruleset_checks = ()  # and by a ruleset
     has_reviewers = True  # otherwise a timer holds the waiting jobs
     unauthorized = Response(401, {"message": "Bad credentials"})
     forbidden = Response(403, {"message": "Resource not accessible by personal access token"})
 
     def _choose_number(self, siblings: list) -> int:
         return super()._choose_number([*self.pulls, *self.issues.values()])
+
+    def _refuse_for_limit(self, name: str) -> Response:
+        message = "API rate limit already exceeded for user ID 1."
+        if name != "graphql":
+            return Response(403, {"message": message})
+        error = {"type": "RATE_LIMIT", "code": "graphql_rate_limit", "message": message}
+        return Response(200, {"errors": [error]})
 
     def _serve_root(self, request: Request) -> Response | None:
         match request.method, request.path:
@@ -113,7 +126,7 @@ class GitHubMock(ForgeMock):
         if not pull and not self.may_read_issues:
             return self.forbidden
         if not call[2:]:
-            issues = list(self.issues.values()) if self.has_issues else []
+            issues = self._list_issues(request) if self.has_issues else []
             return self._paginate(request, issues, format_item=self._format_issue)
         if not pull and not self.has_issues:
             return Response(410, {"message": "Issues are disabled for this repo"})
@@ -123,14 +136,34 @@ class GitHubMock(ForgeMock):
         if call[3:] == ["comments"]:
             notes = [note for note in issue.comments if not note.path and not note.verdict]
             return self._paginate(request, notes, format_item=self._format_note)
+        if call[3:] == ["events"]:
+            return self._paginate(request, issue.label_changes, format_item=self._format_change)
         return Response(200, self._format_issue(issue))
+
+    def _format_change(self, change) -> dict:
+        return {
+            "id": change.id,
+            "event": "labeled" if change.is_added else "unlabeled",
+            "actor": self._format_user(change.author),
+            "label": {"name": change.label},
+            "created_at": change.time,
+        }
 
     def _serve_commits(self, request: Request, call: list[str]) -> Response | None:
         match call:
             case ["GET", "branches", *name] if commit := self.read_branch("/".join(name)):
-                return Response(200, {"commit": {"sha": commit}})
-            case ["GET", "compare", commits]:
-                return self._compare(*commits.split("..."))
+                protection = self._format_protection("/".join(name))
+                return Response(200, {"commit": {"sha": commit}, "protection": protection})
+            case ["GET", "rules", "branches", *_] if self.is_free:
+                return self.forbidden
+            case ["GET", "rules", "branches", *name]:
+                return self._paginate(request, self._list_rules("/".join(name)))
+            case ["GET", "check-runs", _, "annotations"] if self.is_fine_grained:
+                return self.forbidden
+            case ["GET", "check-runs", job, "annotations"]:
+                reasons = filter(None, [self.jobs[int(job) - 1].reason])
+                items = [{"annotation_level": "failure", "message": text} for text in reasons]
+                return self._paginate(request, items)
             case ["GET", "commits", _, "status"]:
                 return self._paginate(request, [], "statuses")
             case ["GET", "commits", _, "check-runs"] if self.is_fine_grained:
@@ -147,9 +180,9 @@ class GitHubMock(ForgeMock):
         match path:
             case ["runs"]:
                 runs = self._list_runs(request.query["head_sha"])
-                return self._paginate(request, runs, "workflow_runs", _format_run)
+                return self._paginate(request, runs, "workflow_runs", self._format_run)
             case ["runs", run, "jobs"]:
-                return self._paginate(request, self._list_run_jobs(run), "jobs", _format_job)
+                return self._paginate(request, self._list_run_jobs(run), "jobs", _format_steps)
             case ["runs", _, "pending_deployments"]:
                 if not self.has_reviewers:
                     return Response(200, [{"wait_timer": 30, "reviewers": []}])
@@ -159,13 +192,29 @@ class GitHubMock(ForgeMock):
                 return Response(302, headers={"Location": f"{self.url}/storage/{job}?sig=a%2Fb"})
         return None
 
-    def _compare(self, base: str, head: str) -> Response | None:
-        common = self._find_merge_base(base, head)
-        if not common:
-            return None
-        if base == head:
-            return Response(200, {"status": "identical"})
-        return Response(200, {"status": {base: "ahead", head: "behind"}.get(common, "diverged")})
+    def _format_run(self, run: Job) -> dict:
+        fields = {"check_suite_id": run.id, "workflow_id": 1, "path": ".github/workflows/ci.yml"}
+        fields["event"] = "pull_request" if run.run else "push"
+        return _format_job(run) | fields | self.runs.get(run.run, {})
+
+    def _format_protection(self, branch: str) -> dict:
+        required = self.protected_checks if branch == "main" else ()
+        checks = {
+            "enforcement_level": "non_admins" if required else "off",
+            "contexts": [name for name, _ in required],
+            "checks": [{"context": name, "app_id": app} for name, app in required],
+        }
+        return {"enabled": bool(required), "required_status_checks": checks}
+
+    def _list_rules(self, branch: str) -> list[dict]:
+        if branch != "main" or not self.ruleset_checks:
+            return []
+        checks = [
+            {"context": name, "integration_id": app} if app else {"context": name}
+            for name, app in self.ruleset_checks
+        ]
+        rule = {"type": "required_status_checks", "parameters": {"required_status_checks": checks}}
+        return [{"type": "deletion"}, rule]
 
     def _format_repository(self) -> dict:
         return {"id": 1, "default_branch": "main", "has_issues": self.has_issues, "fork": False}
@@ -185,7 +234,9 @@ class GitHubMock(ForgeMock):
 
     def _format_issue(self, issue) -> dict:
         if not isinstance(issue, MockPull):
-            return self._format_text(issue, "issues")
+            labels = [{"name": label} for label in issue.labels]
+            fields = {"labels": labels, "updated_at": issue.updated}
+            return self._format_text(issue, "issues") | fields
         fields = self._format_text(issue, "pull")
         closer = self._format_user(issue.ended_by) if issue.ended_by else None
         return fields | {"pull_request": {"html_url": fields["html_url"]}, "closed_by": closer}
@@ -207,7 +258,9 @@ class GitHubMock(ForgeMock):
             return {"mergeable": None, "mergeable_state": "unknown", "merged_by": merger}
         if self.has_conflict(pull):
             return {"mergeable": False, "mergeable_state": "dirty", "merged_by": None}
-        state = "draft" if pull.is_draft else "clean"
+        state = "blocked" if self.is_blocked else "clean"
+        if pull.is_draft:
+            state = "draft"
         return {"mergeable": True, "mergeable_state": state, "merged_by": None}
 
     def _format_note(self, note: Note) -> dict:
@@ -238,11 +291,12 @@ def _format_job(job: Job) -> dict:
 def _format_check_run(suites: dict[str, int], job: Job) -> dict:
     return _format_job(job) | {
         "check_suite": {"id": suites[job.run]},
-        "app": {"slug": "github-actions"},
-        "output": {"summary": None},
+        "app": {"id": ACTIONS_APP, "slug": "github-actions"},
+        "output": {"summary": None, "annotations_count": int(bool(job.reason))},
     }
 
 
-def _format_run(run: Job) -> dict:
-    event = "pull_request" if run.run else "push"
-    return _format_job(run) | {"check_suite_id": run.id, "workflow_id": 1, "event": event}
+def _format_steps(job: Job) -> dict:
+    steps = [{"number": 1, "name": "Set up job"}] if job.has_started else []
+    times = {"started_at": "2026-01-01T00:00:00Z", "completed_at": "2026-01-01T00:00:05Z"}
+    return _format_job(job) | times | {"steps": steps}

@@ -2,7 +2,7 @@
 
 import json
 import re
-from urllib.parse import parse_qs, quote
+from urllib.parse import quote
 
 from tests.harness.forge.mock_server import (
     ForgeMock,
@@ -28,6 +28,7 @@ SYSTEM_NOTES = {
 }
 REVIEWER_STATES = {"approved": "approved", "changes requested": "requested_changes"}
 TRIGGER_ID = 1_000_000
+DANGLING_SOURCES = ("webide", "duo_workflow", "security_orchestration_policy")
 
 
 class GitLabMock(ForgeMock):
@@ -39,6 +40,15 @@ class GitLabMock(ForgeMock):
     api_path = f"/api/v4/projects/{quote(repository, safe='')}"
     unauthorized = Response(401, {"error": "invalid_token", "error_description": "Expired."})
     forbidden = Response(403, {"error": "insufficient_scope", "scope": "api"})
+    unassigned: tuple[str, ...] = ()  # all others who give a verdict are assigned reviewers
+    is_throttled = False  # as in the minute after an update, when notes do not move `updated_at`
+
+    def _add_note(self, parent, author: str, text: str, time: str, **fields) -> Note:
+        updated = parent.updated
+        note = super()._add_note(parent, author, text, time, **fields)
+        if self.is_throttled:
+            parent.updated = updated
+        return note
 
     def _serve_root(self, request: Request) -> Response | None:
         match request.path.split("/")[3:]:
@@ -86,6 +96,7 @@ class GitLabMock(ForgeMock):
                 "created_at": "2026-01-01T00:00:00.000Z",
             }
             for login, verdict in verdicts.items()
+            if login not in self.unassigned
         ]
         match path:
             case []:
@@ -95,16 +106,30 @@ class GitLabMock(ForgeMock):
             case ["reviewers"]:
                 return self._paginate(request, reviewers)
             case ["approvals"]:
-                users = [{"user": r["user"]} for r in reviewers if r["state"] == "approved"]
+                users = [{"user": self._format_user(one)} for one in self._list_approvers(pull)]
                 return Response(200, {"approved_by": users})
         return None
+
+    def _list_approvers(self, pull: MockPull) -> list[str]:
+        """A request for changes withdraws only an assigned reviewer's approval."""
+        verdicts = {}
+        for note in pull.comments:
+            keeps_approval = note.verdict == "changes requested" and note.author in self.unassigned
+            if note.verdict in SYSTEM_NOTES and not keeps_approval:
+                verdicts[note.author] = note.verdict
+        return [login for login, verdict in verdicts.items() if verdict == "approved"]
 
     def _serve_issues(self, request: Request, call: list[str]) -> Response | None:
         match call:
             case ["GET", "issues", *_] if not (self.has_issues and self.may_read_issues):
                 return Response(403, {"message": "403 Forbidden"})
             case ["GET", "issues"]:
-                return self._paginate(request, list(map(self._format_issue, self.issues.values())))
+                return self._paginate(
+                    request, list(map(self._format_issue, self._list_issues(request)))
+                )
+            case ["GET", "issues", number, "resource_label_events"]:
+                changes = self.issues[int(number)].label_changes
+                return self._paginate(request, changes, format_item=self._format_change)
             case ["GET", "issues", number] if issue := self.issues.get(int(number)):
                 return Response(200, self._format_issue(issue))
             case ["GET", "issues", number, "discussions"] if issue := self.issues.get(int(number)):
@@ -115,9 +140,6 @@ class GitLabMock(ForgeMock):
         match call:
             case ["GET", "repository", "branches", name] if commit := self.read_branch(name):
                 return Response(200, {"commit": {"id": commit}})
-            case ["GET", "repository", "merge_base"]:
-                common = self._find_merge_base(*parse_qs(request.raw_query)["refs[]"])
-                return Response(200, {"id": common}) if common else None
             case ["GET", "repository", "commits", _, "statuses"]:
                 run = request.query["pipeline_id"]
                 jobs = list(map(_format_job, self._list_run_jobs(run)))
@@ -132,9 +154,15 @@ class GitLabMock(ForgeMock):
         match path:
             case []:
                 runs = [run for run in self._list_runs(request.query["sha"]) if run.run != "child"]
-                return self._paginate(request, runs, format_item=_format_pipeline)
+                return self._paginate(request, runs, format_item=self._format_pipeline)
+            case [run]:
+                first = self.jobs[int(run) - 1]
+                [found] = [one for one in self._list_runs(first.commit) if one.id == first.id]
+                return Response(200, {"yaml_errors": None} | self._format_pipeline(found))
             case [run, "jobs"]:
-                return self._paginate(request, self._list_run_jobs(run), format_item=_format_job)
+                jobs = list(map(_format_build, self._list_run_jobs(run)))
+                jobs = [job for job in jobs if request.query.get("scope") in (None, job["status"])]
+                return self._paginate(request, jobs)
             case [run, "bridges"]:
                 return self._paginate(request, self._list_triggers(run))
         return None
@@ -146,7 +174,7 @@ class GitLabMock(ForgeMock):
             return []
         trigger = _format_job(parent._replace(id=TRIGGER_ID, name="trigger", state="success"))
         children = [run for run in self._list_runs(parent.commit) if run.run == "child"]
-        return [trigger | {"downstream_pipeline": _format_pipeline(run)} for run in children]
+        return [trigger | {"downstream_pipeline": self._format_pipeline(run)} for run in children]
 
     def _list_discussions(self, parent) -> list[dict]:
         """A review is its comments, a plain note with its text, and a system note."""
@@ -195,13 +223,27 @@ class GitLabMock(ForgeMock):
         }
 
     def _format_issue(self, issue: MockIssue) -> dict:
-        return self._format_text(issue, "issues") | {"confidential": issue.is_confidential}
+        return self._format_text(issue, "issues") | {
+            "confidential": issue.is_confidential,
+            "labels": issue.labels,
+            "updated_at": issue.updated,
+        }
+
+    def _format_change(self, change) -> dict:
+        return {
+            "id": change.id,
+            "action": "add" if change.is_added else "remove",
+            "user": self._format_user(change.author),
+            "label": {"name": change.label},
+            "created_at": _format_time(change.time),
+        }
 
     def _format_pull(self, pull: MockPull) -> dict:
         return self._format_text(pull, "merge_requests") | {
             "draft": pull.is_draft,
             "sha": self._read_head(pull),
             "updated_at": _format_time(pull.updated),
+            "merged_at": _format_time(pull.updated) if pull.state == "merged" else None,
             "source_branch": pull.branch,
             "target_branch": pull.base,
             "source_project_id": 2 if pull.is_fork else 1,
@@ -223,7 +265,28 @@ class GitLabMock(ForgeMock):
             "merge_status": status,
             "detailed_merge_status": "draft_status" if pull.is_draft else detailed,
             "has_conflicts": has_conflict,
+            "head_pipeline": self._find_head_pipeline(pull),
         }
+
+    def _find_head_pipeline(self, pull: MockPull) -> dict | None:
+        """The merge request's own pipelines come first, and then the newest."""
+        runs = [run for run in self._list_runs(self._read_head(pull)) if run.run != "child"]
+        refs = (pull.branch, f"refs/merge-requests/{pull.number}/head")
+        pipelines = [one for one in map(self._format_pipeline, runs) if one["ref"] in refs]
+        pipelines = [one for one in pipelines if one["source"] not in DANGLING_SOURCES]
+        return max(pipelines, key=lambda one: (refs.index(one["ref"]), one["id"]), default=None)
+
+    def _format_pipeline(self, run: Job) -> dict:
+        branches = [pull.branch for pull in self.pulls if self._read_head(pull) == run.commit]
+        fields = {
+            "id": run.id,
+            "project_id": 1,
+            "sha": run.commit,
+            "ref": branches[0] if branches else "main",
+            "source": "push",
+            "status": STATUSES.get(run.state, run.state),
+        }
+        return fields | self.runs.get(run.run, {})
 
     def _format_note(self, note: Note, parent) -> dict:
         fields = {
@@ -251,12 +314,9 @@ def _format_job(job: Job) -> dict:
     return {"id": job.id, "name": job.name, "status": status, "allow_failure": False}
 
 
-def _format_pipeline(run: Job) -> dict:
-    return {
-        "id": run.id,
-        "project_id": 1,
-        "sha": run.commit,
-        "ref": "branch",
-        "source": "merge_request_event" if run.run == "twin" else "push",
-        "status": STATUSES.get(run.state, run.state),
-    }
+def _format_build(job: Job) -> dict:
+    """Unlike a commit's status, a job says why it has failed."""
+    fields = {"started_at": "2026-01-01T00:00:00.000Z" if job.has_started else None}
+    if job.state == "failure":
+        fields["failure_reason"] = job.reason or "script_failure"
+    return _format_job(job) | fields

@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import hashlib
 import itertools
 import json
 import os
@@ -16,6 +17,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 from urllib.parse import parse_qsl, unquote
+
+from corral.core.clock import wall_ms
+from tests.harness.forge.rate_limiter import RateLimiter
 
 GIT_ENV = {
     "PATH": os.environ["PATH"],
@@ -66,6 +70,15 @@ class Note:
 
 
 @dataclass
+class LabelChange:
+    id: int
+    label: str
+    author: str
+    time: str
+    is_added: bool
+
+
+@dataclass
 class MockIssue:
     number: int
     title: str
@@ -75,6 +88,12 @@ class MockIssue:
     is_confidential: bool = False  # only on GitLab
     updated: str = ""
     comments: list[Note] = field(default_factory=list)
+    label_changes: list[LabelChange] = field(default_factory=list)
+
+    @property
+    def labels(self) -> list[str]:
+        latest = {change.label: change.is_added for change in self.label_changes}
+        return [label for label, is_added in latest.items() if is_added]
 
 
 @dataclass
@@ -104,6 +123,8 @@ class Job(NamedTuple):
     state: str
     log: str
     run: str = ""
+    reason: str = ""  # GitHub's annotation, or GitLab's `failure_reason`
+    has_started: bool = True
 
 
 NOT_FOUND = Response(404, {"message": "Not Found"})
@@ -127,7 +148,7 @@ class _Handler(BaseHTTPRequestHandler):
         request = Request(self.command, path, dict(parse_qsl(query)), self.headers, body, query)
         forge = self.server.forge
         forge.requests.append(request)
-        response = forge.intercept(request) or forge.respond(request)
+        response = forge.intercept(request) or forge.respond_within_limit(request)
         if not response.status:
             self.close_connection = True
             return
@@ -153,6 +174,10 @@ class _Handler(BaseHTTPRequestHandler):
         self.rfile.readline()
         return b"".join(chunks)
 
+    def date_time_string(self, timestamp: float | None = None) -> str:
+        """The header `Date` follows a test's clock."""
+        return super().date_time_string(wall_ms() // 1000)
+
     def log_message(self, *_: object) -> None:
         pass
 
@@ -175,6 +200,9 @@ class ForgeMock:
     has_issues = True
     may_read_issues = True
     is_comparing = False  # whether conflicts are still unknown
+    has_etags = False
+    has_real_times = False
+    limiter: RateLimiter | None = None
 
     def __init__(self, folder: Path, port: int = 0) -> None:
         self.folder = folder
@@ -183,6 +211,7 @@ class ForgeMock:
         self.pulls: list[MockPull] = []
         self.issues: dict[int, MockIssue] = {}
         self.jobs: list[Job] = []
+        self.runs: dict[str, dict] = {}  # by name: the fields of its JSON that are not the usual
         self.roles = {LOGIN: "write"}
         self._minutes = itertools.count(1)
         self._note_ids = itertools.count(1)
@@ -262,13 +291,15 @@ class ForgeMock:
         """Make an account `write`, `read` or `bot`, which may write too. The default is `read`."""
         self.roles[login] = role
 
-    def set_check(self, commit: str, name: str, state: str, log: str = "", run: str = "") -> None:
+    def set_check(
+        self, commit: str, name: str, state: str, log: str = "", run: str = "", **fields
+    ) -> None:
         """Report one of `STATES`. The same name again is a rerun.
 
         On GitLab, the run `child` is a child pipeline.
         """
         assert state in STATES
-        self.jobs.append(Job(len(self.jobs) + 1, commit, name, state, log, run))
+        self.jobs.append(Job(len(self.jobs) + 1, commit, name, state, log, run, **fields))
 
     def add_cancelled_twin(self, commit: str) -> None:
         """Add a cancelled run of the commit's jobs, which another event started."""
@@ -301,17 +332,56 @@ class ForgeMock:
 
     def add_issue(self, title: str, body: str, author: str) -> int:
         number = self._choose_number(list(self.issues.values()))
-        self.issues[number] = MockIssue(number, title, body, author)
+        self.issues[number] = MockIssue(number, title, body, author, updated=START.isoformat())
         return number
+
+    def set_issue_state(self, number: int, state: str) -> None:
+        self.issues[number].state = state
+
+    def set_label(self, number: int, label: str, author: str, *, is_added: bool = True) -> None:
+        issue = self.issues[number]
+        issue.updated = self._tick()
+        change_id = 1000 * number + len(issue.label_changes)
+        issue.label_changes.append(LabelChange(change_id, label, author, issue.updated, is_added))
+
+    def _list_issues(self, request: Request) -> list[MockIssue]:
+        issues = list(self.issues.values())
+        if label := request.query.get("labels"):
+            return [one for one in issues if one.state == "open" and label in one.labels]
+        return issues
 
     def add_issue_comment(self, number: int, author: str, text: str) -> Note:
         return self._add_note(self.issues[number], author, text, self._tick())
+
+    def respond_within_limit(self, request: Request) -> Response:
+        """Add ETags and the `limiter` to the API's responses. A 304 is not counted."""
+        response = self.respond(request)
+        if not request.path.startswith("/api/"):
+            return response
+        headers = dict(response.headers)
+        if self.has_etags and (request.method, response.status) == ("GET", 200):
+            headers["ETag"] = f'W/"{hashlib.sha256(repr(response.body).encode()).hexdigest()}"'
+            if request.headers.get("If-None-Match") == headers["ETag"]:
+                response = Response(304)
+                headers.pop("Link", None)
+        if self.limiter:
+            name = "graphql" if request.path.endswith("/graphql") else "core"
+            if response.status != 304 and not self.limiter.count(name):
+                response = self._refuse_for_limit(name)
+            headers |= self.limiter.format_headers(self.kind, name)
+        return Response(response.status, response.body, headers)
+
+    def _refuse_for_limit(self, name: str) -> Response:
+        return Response(429, b"Retry later\n")
 
     def respond(self, request: Request) -> Response:
         if request.path.startswith("/storage/"):
             if "Authorization" in request.headers:
                 return Response(400, b"a signed URL takes no other credential")
-            return Response(200, self.jobs[int(request.path.split("/")[2]) - 1].log.encode())
+            job = self.jobs[int(request.path.split("/")[2]) - 1]
+            if job.reason and not job.log:
+                return Response(404, b"BlobNotFound")
+            return Response(200, job.log.encode())
         if match := re.fullmatch(rf"/{self.repository}(?:\.git)?(/.*)", request.path):
             return self._serve_git(request, match[1])
         if self.is_expired or request.headers.get("Authorization") != f"Bearer {self.token}":
@@ -370,8 +440,10 @@ class ForgeMock:
         return Response(200, {"total_count": len(items), key: shown} if key else shown, headers)
 
     def _tick(self) -> str:
-        """Each event is a minute after the last."""
+        """Each event is a minute after the last, unless the forge `has_real_times`."""
         time = START + timedelta(minutes=next(self._minutes))
+        if self.has_real_times:
+            time = datetime.fromtimestamp(wall_ms() / 1000, UTC)
         return time.strftime("%Y-%m-%dT%H:%M:%SZ")
 
     def _add_note(self, parent, author: str, text: str, time: str, **fields) -> Note:
@@ -395,9 +467,6 @@ class ForgeMock:
                 command, env=GIT_ENV, capture_output=True, text=True, check=False
             )
         return self._git_results[arguments]
-
-    def _find_merge_base(self, first: str, second: str) -> str:
-        return self._run_git_once("merge-base", first, second).stdout.strip()
 
     def has_conflict(self, pull: MockPull) -> bool:
         commits = (self._read_head(pull), self.read_branch(pull.base) or "")

@@ -7,8 +7,18 @@ They serve from threads, and refuse the wrong kind of authentication, for git to
 The controls are in `ForgeMock`; `GiteaRepository` has the same ones for a real server.
 """
 
+from tests.harness.forge.forgejo_mock import ForgejoMock
 from tests.harness.forge.github_mock import GitHubMock
 from tests.harness.forge.gitlab_mock import GitLabMock
 from tests.harness.forge.mock_server import GIT_ENV, ForgeMock, MockPull, Request, Response
 
-__all__ = ["GIT_ENV", "ForgeMock", "GitHubMock", "GitLabMock", "MockPull", "Request", "Response"]
+__all__ = [
+    "GIT_ENV",
+    "ForgeMock",
+    "ForgejoMock",
+    "GitHubMock",
+    "GitLabMock",
+    "MockPull",
+    "Request",
+    "Response",
+]

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from corral.cowboy.cli import check_wait
 from corral.cowboy.main import cli
-from corral.runner.forge import home_branches, openings, pull_requests
+from corral.runner.forge import command_handlers, home_branches, pull_opening
 from corral.runner.forge.journal import Entry, Step, read_entries
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GIT_ENV
@@ -99,7 +99,7 @@ def start_agent(forge, remote, folder, monkeypatch):
     agent = Agent(forge, remote, folder)
 
     async def listen():
-        handler = partial(pull_requests.serve_pull_request, agent.route)
+        handler = partial(command_handlers.serve_pull_request, agent.route)
         runner = web.ServerRunner(web.Server(handler, handler_cancellation=True, access_log=None))
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0).start()
@@ -111,7 +111,7 @@ def start_agent(forge, remote, folder, monkeypatch):
         monkeypatch.setenv("HOME", str(folder))
         monkeypatch.chdir(agent.clone)
         monkeypatch.setattr(check_wait, "time", agent.clock)
-        monkeypatch.setattr(openings, "LATE_CREATION_S", 0)
+        monkeypatch.setattr(pull_opening, "LATE_CREATION_S", 0)
         thread = threading.Thread(target=loop.run_forever)
         thread.start()
         try:

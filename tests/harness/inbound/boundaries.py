@@ -102,6 +102,7 @@ ACP = (
 PROJECTS = ("runner.acp.cloning", "runner.acp.cloned", "runner.acp.project.chosen")
 FETCHED = "runner.acp.fetched"
 HANDED_OVER = "runner.acp.handed_over"
+KEPT_FILES = ("runner.acp.files_kept", "runner.acp.removing", "runner.acp.files_restored")
 MOVES = ("runner.acp.moving", "runner.acp.checked_out", "runner.acp.moved")
 UPLOADING = "runner.acp.uploading"
 # The points of transcription; see tests/contract/cowboy/test_voice.py.
@@ -119,7 +120,7 @@ LATE = (
 )
 ELSEWHERE = frozenset(
     (*LIVE_SESSION, *ACP, *PROJECTS, FETCHED, HANDED_OVER, *MOVES, UPLOADING, *VOICE, *LATE)
-)
+).union(KEPT_FILES)
 
 
 def owner(point: str) -> str:

@@ -32,10 +32,10 @@ CONSTANTS = (
     "follow.poller.QUIET_INTERVAL_S=3",
     "follow.poller.ACTIVE_INTERVAL_S=3",
     "follow.poller.SOON_S=3",
-    "follow.news.REVIEW_WAIT_MS=0",
-    "follow.news.SETTLE_MS=0",
-    "follow.allowance.PER_HOUR=10000000",
-    "follow.allowance.SAVED_MAX=10000",
+    "follow.event_rules.REVIEW_WAIT_MS=0",
+    "follow.event_rules.SETTLE_MS=0",
+    "follow.request_budget.PER_HOUR=10000000",
+    "follow.request_budget.BURST_MAX=10000",
 )
 
 

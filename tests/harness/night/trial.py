@@ -69,6 +69,7 @@ class Night:
         self._notices = 0
         self._waits_at_runner = False  # a message waits for a turn that is no request
         self._busy_at = 0.0
+        self._looked_at = 0.0  # when the latest look began
         self._fault = ""  # the latest that has failed a turn
 
     async def play(self) -> "Night":
@@ -138,6 +139,7 @@ class Night:
     # ------------------------------------------------------------ moments
 
     async def _look(self) -> None:
+        self._looked_at = time.time()
         counts = await self._stack.pool.fetchrow(OPEN, self._room)
         self._open_jobs, self._retry_at, self._notices, self._waits_at_runner = counts
         if self._open_jobs or self._notices:
@@ -160,20 +162,23 @@ class Night:
     ) -> bool:
         """Return whether the condition came true before the night fell quiet."""
         while len(self.evidence) < FACTS_MAX:
-            looked_at = time.time()  # a look that sends an approval may take seconds
             await self._look()
             if condition and condition(self.evidence):
                 return True
             if skips_waits and self._retry_at and await self._skip_wait():
                 continue
-            is_busy = looked_at < self._busy_at + PAUSE_S
-            if looked_at - self.evidence[-1].at > max(quiet_s, self.stall_s if is_busy else 0):
+            is_busy = self._looked_at < self._busy_at + PAUSE_S
+            if self._measure_silence_s() > max(quiet_s, self.stall_s if is_busy else 0):
                 break
             await wait.at(time.monotonic() + self.poll_s)
         return False
 
     def _measure_silence_s(self) -> float:
-        return time.time() - self.evidence[-1].at
+        """Return how long there had been no news when the latest look began.
+
+        A look that sends an approval may take seconds, and misses what happens meanwhile.
+        """
+        return self._looked_at - self.evidence[-1].at
 
     async def _pause(self) -> None:
         await self._watch(lambda _: self._measure_silence_s() > PAUSE_S)

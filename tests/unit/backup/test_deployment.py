@@ -13,10 +13,10 @@ from corral.backup.create import create_backup
 from corral.backup.paths import Place
 from corral.backup.restore import verify_backup
 from corral.core.errors import ConfigError, StorageError, UsageError
-from corral.local import up_options
 from corral.local.backups.layout import FILES, LAYOUT_FILE, Layout, LocalHost
 from corral.local.backups.restore import restore
 from corral.local.stack import lifecycle
+from corral.local.starting import options as up_options
 from corral.main import cli
 
 CLONES = "state/scout/channels/checkouts-scout/a2a"

@@ -10,7 +10,7 @@ LOCAL, REMOTE = "@a:home.test", "@b:home.test.far.test"
 BOTH = [LOCAL, REMOTE]
 
 
-def policy(agent=(), upgraded=False, created=(), **settings):
+def policy(agent=(), created=(), **settings):
     secrets = dict.fromkeys(("as_token", "hs_token", "database"), "x")
     agents = {"scout": {"url": "http://127.0.0.1/", **dict(agent)}}
     return BridgeSettings(
@@ -19,15 +19,13 @@ def policy(agent=(), upgraded=False, created=(), **settings):
         agents=agents,
         **secrets,
         **settings,
-    ).intake_policy(open_by_default=upgraded, created_users=created)
+    ).intake_policy(created_users=created)
 
 
 @pytest.mark.parametrize(
     ("settings", "askers", "inviters"),
     [
         ({}, [LOCAL], [LOCAL]),
-        ({"upgraded": True}, BOTH, BOTH),
-        ({"upgraded": True, "allowed_senders": [LOCAL]}, [LOCAL], BOTH),
         ({"allowed_senders": [], "allowed_inviters": []}, BOTH, BOTH),
         ({"allowed_senders": [REMOTE]}, [REMOTE], BOTH),
         (

@@ -51,7 +51,7 @@ def test_only_named_people_are_read_and_may_invite(inviters):
     second = BOT | {"account": "@bot2:hs.test", "allowed_senders": [FRIEND, "@team-*:hs.test"]}
     agents = {"a": BOT | {"allowed_senders": [ME]}, "b": second}
     settings = load_settings(agents, allowed_inviters=inviters)
-    policy = settings.intake_policy(open_by_default=True)
+    policy = settings.intake_policy()
     assert policy.unwelcome(STRANGER, ROOM)
     assert not policy.may_invite(STRANGER, ROOM, "a")
     assert policy.may_invite(ME, ROOM, "a")

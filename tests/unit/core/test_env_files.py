@@ -3,7 +3,7 @@
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.local import unit_file
+from corral.local.stack import unit_file
 from corral.runner.environment import read_variables
 
 

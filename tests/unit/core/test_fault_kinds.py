@@ -44,6 +44,7 @@ COMPUTED = {
     "gateway/doctor/checks.py: code": ["foreign_database", "database_unusable"],
     "overview/backup_commands.py: no code": ["*_fault"],
     "overview/lines.py: no code": [],
+    "local/stack/findings.py: NO_CODE": [],
     "local/config/mode_warnings.py: code": [
         "mode_evades_denial",
         "mode_unattended",

@@ -20,6 +20,8 @@ SAVED = {
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "bom": lambda text: text.encode("utf-8-sig"),
     "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+    "utf-16-be": lambda text: f"\ufeff{text}".encode("utf-16-be"),
+    "utf-32": lambda text: text.encode("utf-32"),
     "blank-lines": lambda text: f"\n{text}\n\n".encode(),
     "trailing-space": lambda text: text.replace("\n", " \t\n").encode(),
 }
@@ -56,6 +58,7 @@ def test_every_service_reads_the_same_secret(save, monkeypatch):
     [
         (b"hush\nhush\n", "more than one line"),
         (b" \r\n", "is empty"),
+        ("".encode("utf-16"), "is empty"),
         ("hush\u00a0\n".encode(), "invisible character"),
         ("hush".encode("utf-16-le"), "UTF-16"),
         (b"hush\xe9", "not UTF-8 at byte 4"),

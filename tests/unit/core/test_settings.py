@@ -214,7 +214,7 @@ def test_a_file_that_is_missing_or_not_text_is_named(
     error = refused(sources)
     assert error.message == f"{key}: {path}: cannot be read: No such file or directory"
     assert error.hint == f"named by {variable}; check the path and its permissions"
-    path.write_bytes(b"\xff\xfe")
+    path.write_bytes(b"\xff\x80")
     assert refused(sources).message == f"{key}: {path}: is not UTF-8 at byte 0"
 
 

@@ -20,7 +20,7 @@ from corral.core.chat import commands as chat_commands
 from corral.core.diagnosis import fault_kinds
 from corral.core.errors import CorralError
 from corral.core.redis.settings import RedisSettings
-from corral.cowboy.config import json_schema
+from corral.cowboy.config_schema import json_schema
 from corral.cowboy.daemon import metrics as gauges
 from corral.cowboy.settings import CowboySettings
 from corral.gateway import metrics as gateway_metrics

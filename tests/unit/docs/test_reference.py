@@ -18,7 +18,7 @@ from corral.bridge.webhooks import doctor as hooks
 from corral.core.errors import CorralError
 from corral.cowboy.daemon import metrics
 from corral.cowboy.domain import State
-from corral.local.up_options import COMMON_OPTIONS
+from corral.local.starting.parser import COMMON_OPTIONS
 from corral.main import cli as corral_cli
 from corral.tamq.protocol.schema import ANSWERS, REQUESTS
 from tests.lint.repository import ROOT

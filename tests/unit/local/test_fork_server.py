@@ -23,3 +23,13 @@ async def test_a_service_and_a_command_report_their_status_and_output(tmp_path):
         command = [server.write_commands(tmp_path / "bin") / "cowboy", "no-such-command"]
         result = await asyncio.to_thread(subprocess.run, command, capture_output=True, check=False)
         assert (result.returncode, b"no-such-command" in result.stderr) == (64, True)
+
+
+async def test_a_restart_and_a_sandboxed_runner_are_left_to_a_real_start(tmp_path):
+    argv = [sys.executable, "-P", "-m", "corral.cowboy.main", "--version"]
+    place = (base_environment(), tmp_path, tmp_path / "log")
+    with contextlib.closing(ForkServer()) as server:
+        assert await server.spawn_first([*argv, "--sandbox={}"], *place) is None
+        child = await server.spawn_first(argv, *place)
+        assert await child.wait() == 0
+        assert await server.spawn_first(argv, *place) is None

@@ -8,10 +8,14 @@ import sys
 import pytest
 
 from corral.core.errors import ConfigError, UsageError
-from corral.local import cross_signing, service, take_over, unit_file, up_options
+from corral.local.accounts import cross_signing
 from corral.local.servers import synapse
+from corral.local.service import main as service
+from corral.local.stack import unit_file
 from corral.local.stack.bridge import BridgeStack, Options
 from corral.local.stack.mode import Mode
+from corral.local.starting import options as up_options
+from corral.local.starting import take_over
 
 SECRET = "correct-horse"
 ACCOUNT = ("--account", "@bot:example.org", "--allow", "@me:example.org")

@@ -6,7 +6,7 @@ import shlex
 import pytest
 from click.testing import CliRunner
 
-from corral.local import up_options
+from corral.local.starting import options as up_options
 from corral.main import cli
 
 

@@ -14,10 +14,11 @@ from markdown_it import MarkdownIt
 from corral.core.wire import decisions
 from corral.core.wire.attachments import Attachment
 from corral.runner.acp.content import IMAGE_MAX_BYTES, prompt_blocks
-from corral.runner.acp.errors import ErrorSigns, describe_cause
+from corral.runner.acp.errors import ErrorSigns
 from corral.runner.acp.output.passages import HEADING
 from corral.runner.acp.output.transcript import CUT_OFF, Transcript
 from corral.runner.acp.questions import approvals
+from corral.runner.acp.tools.tool_calls import SHOWN_MAX_CHARS
 from corral.runner.projects.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
 from corral.runner.replies.choices import Choice
@@ -70,9 +71,7 @@ def test_a_tool_call_cannot_leave_its_code_block_or_hide_characters():
 
 
 def test_a_long_request_says_that_it_is_cut_and_is_attached_whole():
-    text, (whole,) = approvals.format_question(
-        {"title": "x" * approvals.SHOWN_MAX_CHARS + "; rm"}, 600
-    )
+    text, (whole,) = approvals.format_question({"title": "x" * SHOWN_MAX_CHARS + "; rm"}, 600)
     assert "4 more characters are not shown" in text
     assert whole.body.endswith(b"; rm")
 
@@ -326,7 +325,8 @@ def test_secrets_are_found_in_variables_logins_and_credentials(tmp_path):
     ],
 )
 def test_a_models_error_gets_a_cause_and_a_next_step(error, advice):
-    assert advice in describe_cause(error, "claude-agent-acp")
+    cause, _failure = ErrorSigns().explain(error, None, "claude-agent-acp")
+    assert advice in cause
 
 
 @pytest.mark.parametrize(

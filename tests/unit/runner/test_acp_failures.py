@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from corral.core.failures.kinds import Kind
+from corral.core.failures.kinds import Cure, Kind, find_cure
 from corral.core.failures.resets import read_reset
 from corral.core.failures.texts import CAUSES
 from corral.runner.acp.errors import ErrorSigns, allow_retry
@@ -73,12 +73,20 @@ ERRORS = {
         "-32603 Internal error: Too many tokens, please wait before trying again.",
         "API Error: 400 ThrottlingException: Rate exceeded",
         f"{QUOTA}\n* limit: 15\nPlease retry in 20.5s.",
+        f"{REJECTED}Slow down. Higher rate limits are available on Pro and Enterprise plans.",
+        "429 Too many requests. Upgrade to Pro to get more requests per minute.",
+        "429 No capacity is available for paid plans. Try again in 20 s.",
     ],
     Kind.TIER_CAP: [f"{REJECTED}You have crossed your monthly API usage threshold"],
     Kind.NOT_IN_PLAN: [
         f"{REJECTED}This model is not available on your current plan",
         f"{REJECTED}Your subscription plan does not yet include access to it",
         f"{REJECTED}This model requires a Max plan",
+        f"{REJECTED}This model is available on Pro and Enterprise plans.",
+        "last status: 429 Too Many Requests: gpt-5.5 is only available to Plus subscribers",
+        "429 Opus 4.8 is not available on the Free plan",
+        "429 Access to this model is restricted to paid tiers",
+        "429 Upgrade to Pro to use this model",
     ],
     Kind.LOGIN: ["API Error: 403 OAuth token has been revoked"],
     Kind.CREDIT: [QUOTA, f"{REJECTED}Insufficient balance"],
@@ -163,6 +171,11 @@ def test_a_rate_limit_ends_no_sooner_than_its_text_says(words, wait_s):
         ("-32603 Internal error: Gateway Timeout", True),
         ("-32603 Internal error: The server had an error while processing your request", True),
         ("API Error: 504 the request ran too long", True),
+        ("-32603 Internal error: Bedrock is unable to process your request.", True),
+        ("-32603 Internal error: We cannot process this request right now", True),
+        ("API Error: 424 The system encountered an unexpected error during processing.", True),
+        ("API Error: 400 ServiceUnavailableException", True),
+        ("API Error: 400 Unable to process your request: the image is damaged", False),
         ("-32603 Internal error: Provider returned error {'statusCode': 400}", False),
         ("This model is unavailable for your account", False),
         ("500 Cannot read properties of undefined", False),
@@ -175,7 +188,8 @@ def test_an_outage_is_only_what_waiting_can_cure(words, is_outage):
     is_geminis = words.startswith("500 ")  # only Claude sends that code
     for data in (None, {} if is_geminis else {"errorKind": "server_error"}):
         failure = judge_error(words, data)
-        assert failure.is_outage == bool(failure.safe_stop_ms) == is_outage
+        backs_off = find_cure(failure.kind) is Cure.BACK_OFF
+        assert backs_off == bool(failure.safe_stop_ms) == is_outage
 
 
 def test_a_reset_in_data_counts_before_words_but_not_for_money():

@@ -29,10 +29,14 @@ async def test_a_start_waits_for_the_one_before_it(ending):
     await asyncio.gather(*starts, return_exceptions=True)
 
 
-async def test_a_start_that_hangs_is_overtaken(monkeypatch):
-    monkeypatch.setattr(start_queue, "WAIT_MAX_S", 0.01)
+async def test_a_start_that_hangs_is_overtaken(clock):
+    clock.stop()
     queue, started, answered = start_queue.StartQueue(), asyncio.Queue(), asyncio.Future()
     starts = [asyncio.create_task(start(queue, started, name, answered)) for name in "ab"]
-    assert [await started.get(), await started.get()] == ["a", "b"]
+    assert await started.get() == "a"
+    await clock.elapse(29.999)
+    assert started.empty()
+    await clock.elapse(0.001)
+    assert started.get_nowait() == "b"
     answered.set_result(None)
     await asyncio.gather(*starts)

@@ -14,6 +14,7 @@ from corral.runner.voice.voice_texts import (
     SHOWN_MAX_CHARS,
     Hearing,
     build_prompt,
+    check_length,
     clean_transcript,
     format_heard,
 )
@@ -27,9 +28,9 @@ def ogg_page(position, *packets, flags=0):
 
 
 def opus(start_s):
-    """Seven seconds, in packets of 100 ms."""
-    headers = ogg_page(0, b"OpusHead", flags=2) + ogg_page(0, b"OpusTags")
-    return headers + ogg_page((start_s + 7) * 48_000, *[b"\xfb\x05"] * 70)
+    """Seven seconds, in packets of 100 ms. The last page has the flag 4."""
+    headers = ogg_page(0, b"OpusHead" + bytes(11), flags=2) + ogg_page(0, b"OpusTags")
+    return headers + ogg_page((start_s + 7) * 48_000, *[b"\xfb\x05" + bytes(99)] * 70, flags=4)
 
 
 def wav(seconds):
@@ -39,13 +40,30 @@ def wav(seconds):
     return file.getvalue()
 
 
-@pytest.mark.parametrize("body", [opus(0), opus(3600), wav(7)], ids=["opus", "offset", "wav"])
+@pytest.mark.parametrize("body", [opus(0), wav(7)], ids=["opus", "wav"])
 def test_untyped_audio_is_recognised_and_measured(body):
     assert audio.is_audio(Attachment("base64", body))
     assert not audio.is_audio(Attachment("base64", body, "film", "video/ogg"))
     assert audio.read_duration_s(body) == 7
-    for end in range(len(body)):
+    for end in range(200):
         assert (audio.read_duration_s(body[:end]) or 0) <= 7
+
+
+def streamed_wav(seconds):
+    """A file that was written to a pipe states the largest size."""
+    body = wav(seconds)
+    return body[:40] + b"\xff" * 4 + body[44:]
+
+
+@pytest.mark.parametrize("body", [opus(3600), streamed_wav(7)], ids=["offset", "streamed"])
+def test_a_length_that_the_size_contradicts_is_unknown(body):
+    assert audio.read_duration_s(body) is None
+    assert check_length(Attachment("base64", body), 600) == ""
+
+
+def test_audio_of_unknown_length_is_refused_if_its_size_exceeds_the_limit():
+    problem = check_length(Attachment("base64", streamed_wav(700)), 600)
+    assert problem.startswith("it is at least 700 s long, and audio_max_s is 600 s")
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from corral.core.clock import ManualClock
 from corral.cowboy.config import WAKE_CONTENT_MAX_BYTES
 from corral.runner.protocol.plan import TamqPlan
 from corral.runner.runs import wake
+from corral.runner.runs.tamq_client import RequestError
 from corral.runner.runs.wake import build_wake, possibly_shown
 from tests.unit.runner.runner_host import prepare_request
 
@@ -22,7 +23,9 @@ def body(**changes: object) -> str:
 
 def test_the_text_of_a_wake() -> None:
     assert body() == (
-        f"Turn {TURN}, from ada, in general.\nAnswer with: cowboy reply {TURN} --file FILE\n\nhello"
+        f"Turn {TURN}, from ada, in general.\n"
+        "Answer with corral's MCP tool reply, which needs no approval. "
+        f"Only if you lack it: cowboy reply {TURN} --file FILE\n\nhello"
     )
     assert body(sender=None, channel=None).startswith(f"Turn {TURN}.\n")
     assert "may be partly done" in body(resumed=True)
@@ -103,3 +106,21 @@ async def test_a_session_has_the_whole_timeout_once_it_is_shown_the_wake(monkeyp
     await over.wait()
     assert [report.phase for report in reports] == ["busy"] * 3 + ["started"]
     assert (run.result.outcome, clock.mono_s() >= 110) == ("timeout", True)
+
+
+async def test_a_wake_that_another_release_worded_is_still_followed(clock, monkeypatch):
+    stored = {"message_id": "m", "endpoint_id": "e", "idempotency_key": f"{TURN}#1", "body": "old"}
+
+    async def respond(_socket, request):
+        if request["op"] == "send" and request["body"] != "old":
+            raise RequestError("idempotency_conflict", retryable=False)
+        return stored | {"messages": [stored], "state": "injected", "state_before": "injected"}
+
+    monkeypatch.setattr(wake, "send_request", respond)
+    monkeypatch.setattr(wake, "is_live", AsyncMock(return_value=False))
+    clock.skip_waits(wake)
+    over = asyncio.Event()
+    run = wake.TamqRun(PLAN, prepare_request(TURN), over.set)
+    run.go()
+    await over.wait()
+    assert run.result.outcome == "session_ended"

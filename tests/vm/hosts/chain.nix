@@ -6,6 +6,7 @@
 
   services = {
     corral.enable = true;
+    corral.backup.includeHomes = false; # a restore must not undo the agent's record of its runs
     # The bridge comes by the socket; nixpkgs would open a port on loopback, too.
     postgresql.settings.listen_addresses = lib.mkForce "";
 

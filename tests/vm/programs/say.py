@@ -5,7 +5,7 @@ import secrets
 import subprocess
 
 from corral.core.errors import CorralError, UnavailableError
-from corral.local.say import Conversation
+from corral.local.saying.conversation import Conversation
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person, unless_down
 from tests.vm.programs import place, record

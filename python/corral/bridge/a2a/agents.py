@@ -20,7 +20,7 @@ from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.a2a.target import Target
 from corral.bridge.limits import PROMPT_DEFAULT_BYTES
 from corral.bridge.ports import AuthFailed, Refused, Task, TaskGone, TaskView, Unreachable
-from corral.core.clock import Clock, SystemClock
+from corral.core.clock import SystemClock
 from corral.core.wire.a2a import IDEMPOTENT_URI
 
 LIST_PAGES_MAX: Final = 20
@@ -40,11 +40,10 @@ class HttpAgents:
         self,
         targets: Mapping[str, Target],
         *,
-        clock: Clock | None = None,
         prompt_limits: dict[str, int] | None = None,
     ) -> None:
         self._prompt_limits = {} if prompt_limits is None else prompt_limits
-        self._rpc = RpcClient(targets, clock or SystemClock())
+        self._rpc = RpcClient(targets, SystemClock())
 
     async def close(self) -> None:
         await self._rpc.close()
@@ -81,8 +80,9 @@ class HttpAgents:
             steering=card.steering,
             has_background_work=card.has_background_work,
             follows_pulls=card.follows_pulls,
+            issue_processes=card.issue_processes,
             late_output=card.late_output,
-            has_commands=card.has_commands,
+            is_outdated_gateway=card.is_outdated_gateway,
             declared_kind=card.agent_kind,
             missing_commands=card.missing_commands,
             turn_timeout_s=card.turn_timeout_s,

@@ -7,7 +7,7 @@ servers publish both in one document.
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from corral.bridge.a2a import responses
@@ -17,9 +17,10 @@ from corral.bridge.a2a.responses import BadResponseError, iter_objects
 from corral.bridge.matrix.fields import as_dict, as_list
 from corral.core.chat.commands import AgentKind
 from corral.core.text import storable
-from corral.core.wire import a2a, commands, waits
+from corral.core.wire import a2a, commands, issues, waits
 from corral.core.wire.pulls import PULLS_URI
 from corral.core.wire.schedule_requests import CONTEXT_KEY
+from corral.core.wire.status_facts import read_number
 from corral.core.wire.steering import STEERING_URI
 from corral.core.wire.work import WORK_URI
 
@@ -29,6 +30,9 @@ BINDING: Final = "JSONRPC"
 
 HEADER_NAME: Final = r"^[A-Za-z0-9_-]{1,100}$"
 _VERSION: Final = re.compile(r"v?(\d{1,3})(?:\.(\d{1,3}))?(?:\.\d{1,6})?\Z")
+# Any agent has a `version`. In a card with these extensions, it is a release of Corral's gateway.
+_GATEWAY_URIS: Final = frozenset({a2a.IDEMPOTENT_URI, a2a.LATE_OUTPUT_URI})
+_OUTDATED_RELEASES: Final = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +69,6 @@ class AgentCard:
     required: tuple[str, ...] = ()
     streaming: bool = False
     turn_timeout_s: float | None = None
-    alphabetical: bool = field(default=False, compare=False)  # unused; a released field
     security: Security = Security()
     late_output: bool = False
     schedule_context: bool = False
@@ -77,10 +80,11 @@ class AgentCard:
     response_max_bytes: int | None = None
     steering: bool = False
     has_background_work: bool = False
-    has_commands: bool = False
     agent_kind: AgentKind | None = None
     missing_commands: tuple[str, ...] = ()
     follows_pulls: bool = False
+    issue_processes: int = 0
+    is_outdated_gateway: bool = False  # Corral's own, of a release before 0.10
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -136,7 +140,8 @@ def parse(body: bytes) -> AgentCard:
         steering=STEERING_URI in uris,
         has_background_work=WORK_URI in uris,
         follows_pulls=PULLS_URI in uris,
-        has_commands=bool(described),
+        issue_processes=_read_processes(extensions),
+        is_outdated_gateway=uris >= _GATEWAY_URIS and card.get("version") in _OUTDATED_RELEASES,
         agent_kind=next((known for known in AgentKind if known == kind), None),
         missing_commands=tuple(name for name in missing if isinstance(name, str)),
         shared_files=any(as_dict(chat, "params").get(a2a.SHARED_FILES_PARAMETER) for chat in chats),
@@ -146,6 +151,15 @@ def parse(body: bytes) -> AgentCard:
             if extension.get("required") is True and extension["uri"] != a2a.IDEMPOTENT_URI
         ),
     )
+
+
+def _read_processes(extensions: list[dict[str, Any]]) -> int:
+    """Return the `processes_max` of an agent that takes issue tasks, or else 0."""
+    for extension in extensions:
+        if extension["uri"] == issues.ISSUES_URI:
+            stated = as_dict(extension, "params").get(issues.PROCESSES_PARAMETER)
+            return read_number(stated, issues.NUMBER_MAX) or 1
+    return 0
 
 
 def parse_version(declared: str) -> Version | None:

@@ -43,10 +43,10 @@ class Piece:
         return "".join(self.texts)
 
 
-def are_chunks(pieces: Sequence[str], blanks: str = " ") -> bool:
-    """Whether some of the pieces meet at one of `blanks`."""
+def are_chunks(pieces: Sequence[str]) -> bool:
+    """Whether some of the pieces meet at a space."""
     seams = itertools.pairwise(piece for piece in pieces if piece)
-    return any(left[-1] in blanks or right[0] in blanks for left, right in seams)
+    return any(left.endswith(" ") or right.startswith(" ") for left, right in seams)
 
 
 def join_texts(texts: Sequence[str], joining: Joining, separator: str = "\n\n") -> str:

@@ -95,7 +95,7 @@ class RpcClient:
         fetches = peer.fetches
         async with peer.lock:
             cached = peer.endpoint
-            if cached and self._clock.mono_s() - cached.fetched_s < CARD_FRESH_S:
+            if cached and self._is_fresh(cached):
                 return cached
             if peer.fault and peer.fetches != fetches:  # it failed while we waited for the lock
                 fetched: Endpoint | Fault = peer.fault
@@ -112,6 +112,11 @@ class RpcClient:
                 fetched.version = cached.version  # `call` may have corrected the card's version
             peer.endpoint = fetched
             return fetched
+
+    def _is_fresh(self, endpoint: Endpoint) -> bool:
+        if endpoint.card.is_outdated_gateway:  # so that `!retry` works right after its upgrade
+            return False
+        return self._clock.mono_s() - endpoint.fetched_s < CARD_FRESH_S
 
     async def _fetch_endpoint(self, peer: Peer) -> Endpoint | Fault:
         body = await self.fetch_card(peer.target)

@@ -10,7 +10,7 @@ from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.ports import LateTask
 from corral.core.text import has_control, is_storable, storable
-from corral.core.wire import a2a, pulls
+from corral.core.wire import a2a, costs, issues, pulls
 
 PAGE_SIZE: Final = 50
 WAIT_S: Final = 20
@@ -21,7 +21,7 @@ _CURSOR: Final = re.compile("[0-9]{1,18}")
 
 def build_request(after: int) -> Request:
     """The extension is part of A2A 1.0, whichever version is used for messages."""
-    wanted = {"after": str(after), "waitSeconds": WAIT_S}
+    wanted = {"after": str(after), "waitSeconds": WAIT_S, "labelEvents": True}
     headers = {
         a2a.VERSION_HEADER: Version.V1_0.value,
         a2a.EXTENSION_HEADERS[0]: a2a.LATE_OUTPUT_URI,
@@ -51,10 +51,17 @@ def parse_page(result: dict[str, Any], after: int) -> list[LateTask]:
                 after_reply=late.get("afterReply") is True,
                 user=_read_id(user),  # decoding may have produced control characters
                 pull_event=pulls.read_event(late.get("pullEvent")),
-                pull_notice=storable(str(late.get("pullNotice", ""))[: pulls.NOTICE_MAX_CHARS]),
+                pull_notice=_read_notice(late.get("pullNotice", "")),
+                label_event=issues.read_label_event(late.get("labelEvent")),
+                label_notice=_read_notice(late.get("labelNotice", "")),
+                cost_report=costs.from_json(late.get("costReport")),
             )
         )
     return tasks
+
+
+def _read_notice(value: object) -> str:
+    return storable(str(value)[: pulls.NOTICE_MAX_CHARS])
 
 
 def _read_id(value: object) -> str:

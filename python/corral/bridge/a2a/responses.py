@@ -16,7 +16,7 @@ from corral.bridge.a2a import chunks, content
 from corral.bridge.a2a.chunks import Joining, Piece
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
 from corral.core.text import has_control, storable, without_control
-from corral.core.wire import a2a, decisions, status_facts, waits
+from corral.core.wire import a2a, costs, decisions, status_facts, waits
 
 ID_MAX_CHARS: Final = 512
 NAME_MAX_CHARS: Final = 255
@@ -151,13 +151,16 @@ def parse_task(
         notice=_read_notice(raw),
         cost=_read_cost(task),
         cost_pending=_is_cost_pending(task),
+        task_cost=_read_task_cost(task),
         asks_approval=_read_approval_id(raw) is not None,
         approval_id=_read_approval_id(raw),
         wait=waits.read_wait(task.get("metadata")) if state is TaskState.SUBMITTED else None,
         actions=stopped.actions if stopped else "",
+        is_unstarted=stopped is not None and not stopped.started,
         failure=facts.failure,
         todo=facts.todo,
         reports_progress=facts.reports_progress,
+        issue_result=facts.issue_result,
         own_turns=facts.own_turns or 0,
         auto_continue=bool(facts.auto_continue),
     )
@@ -216,6 +219,13 @@ def _read_cost(task: dict[str, Any]) -> float:
         case {"metadata": {a2a.COST_KEY: {"amount": int() | float() as amount}}} if amount > 0:
             return float(min(amount, COST_MAX))
     return 0.0
+
+
+def _read_task_cost(task: dict[str, Any]) -> costs.TaskCost | None:
+    match task:
+        case {"metadata": {costs.TASK_COST_KEY: value}}:
+            return costs.from_json(value)
+    return None
 
 
 def _is_cost_pending(task: dict[str, Any]) -> bool:

@@ -106,7 +106,7 @@ def _check_account(settings: BridgeSettings, agent: str, row: Any) -> Iterator[F
             text = f"{user_id} could not invite {person} yet"
             hint = "check that user id"
             yield warning(check, "chat_not_opened", text, hint)
-        elif person in row.get("unknown_people", ()):  # an older bridge may still run
+        elif person in row.get("unknown_people", ()):  # the ledger may not be migrated yet
             text = f"{person} may not exist: the homeserver shows no profile of that user"
             hint = (
                 "check the spelling in --allow or allowed_senders; "

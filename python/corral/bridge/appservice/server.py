@@ -426,7 +426,7 @@ def _may_need_power(item: Classified) -> TypeGuard[Cancel | Redaction | RoomNoti
     if isinstance(item, Cancel):
         return not item.ghost  # otherwise its target is the sender's own request
     if isinstance(item, RoomNotice):
-        return bool(item.command) or item.kind == NoticeKind.PULL_STOP
+        return bool(item.command) or item.kind in (NoticeKind.PULL_STOP, NoticeKind.ISSUE_STOP)
     return isinstance(item, Redaction)
 
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from corral.bridge.ports import Card
-from corral.core.chat.commands import COMMANDS, PULLS, AgentKind, Command, Group
+from corral.core.chat.commands import COMMANDS, ISSUE, ISSUES, PULLS, AgentKind, Command, Group
 
 _IN_DIRECT_CHAT: Final = "Just write to me."
 _IN_GROUP: Final = "Mention `{handle}`, or reply to me."
@@ -18,6 +18,8 @@ def format_help(handle: str, card: Card | None, *, is_direct: bool) -> str:
     missing = card.missing_commands if card else ()
     if not (card and card.follows_pulls):
         missing += (PULLS.name,)
+    if not (card and card.issue_processes):
+        missing += (ISSUE.name, ISSUES.name)
     offered = [
         command
         for command in COMMANDS

@@ -42,6 +42,13 @@ def is_cancel_command(text: str) -> bool:
     return has_command_mark(text) and parse_message(text).first is commands.CANCEL
 
 
+def is_stop_all(text: str) -> bool:
+    """`!stop all` or `!cancel all`, and nothing else."""
+    if len(text) > _LENGTH_MAX or not has_command_mark(text):
+        return False
+    return split_words(text.partition(" ")[2]) == ["all"] and is_cancel_command(text)
+
+
 def is_stop(text: str, *, asking: bool = False) -> bool:
     """While the agent is `asking`, "cancel" may be one of the choices that it offers."""
     if _consists_of(text, _STOP_WHILE_ASKING if asking else _STOP):

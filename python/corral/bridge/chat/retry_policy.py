@@ -30,7 +30,7 @@ class Event(StrEnum):
 
     KILL = "kill"
     LIMIT = "limit"
-    OUTAGE = "outage"  # also a rate limit, so that release 0.8 can read it
+    OUTAGE = "outage"  # also a rate limit
     PROGRESS = "progress"  # the attempt that ended with the next entry had finished a tool call
 
 
@@ -46,7 +46,7 @@ _EVENTS: Final = {
 
 
 def find_kind(outcome: str, failure: Failure) -> str:
-    """Return a failure's kind. Release 0.8 sends none, and drops it on the way."""
+    """Return a failure's kind. The facts that release 0.8 has stored have none."""
     if outcome in _KILLS:
         return Kind.KILLED
     if outcome != "agent_error":

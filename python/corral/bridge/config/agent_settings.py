@@ -20,7 +20,7 @@ class BudgetSettings(BaseModel):
         default=None, ge=0, description="Time that the agent works, without waiting for answers."
     )
     cost: float | None = Field(
-        default=None, ge=0, description="Cost that the agent reports, in its currency."
+        default=None, ge=0, description="Counted cost in USD, or else what the agent reports."
     )
 
 

@@ -38,10 +38,8 @@ class LedgerFacts:
     dead: int = 0
     wedged_txn: str | None = None
     rooms: Sequence[tuple[str, str]] = ()  # room and agent
-    open_by_default: bool = False  # the ledger predates the own-server default
     commit_stalled: bool = False
     primaries: Sequence[str] = ()  # of a URL with several hosts
-    admits_bridged: bool = False  # the ledger predates the exclusion of bridged users
     late_skips: Sequence[tuple[str, ...]] = ()  # agent, task and reason, of the last day
     latest_unresolved: str = "JOB"
 
@@ -73,31 +71,23 @@ def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> It
     yield from _check_transactions(facts)
     for agent, task_id, why in facts.late_skips:
         text = f"late output of {agent} was not posted ({why}); the latest is task {task_id}"
-        yield warning("late output", "late_output_skipped", text, f"corral trace {task_id}")
+        hint = f"corral trace {task_id}"
+        if why.startswith("issue_owner"):
+            text = f"a labelled issue has started nothing for {agent} ({why})"
+            hint = "set issue_owner to a person with a direct chat, and add the label anew"
+        yield warning("late output", "late_output_skipped", text, hint)
     if facts.ambiguous or facts.dead:
         text = f"{facts.ambiguous} jobs ended ambiguous and {facts.dead} dead, and are not resolved"
         hint = advise_on_unresolved(facts.latest_unresolved)
         yield warning("outcomes", "jobs_unresolved", text, hint)
 
 
-def check_access(facts: LedgerFacts, unset: Sequence[str], server_name: str) -> Iterator[Finding]:
+def check_access(unset: Sequence[str], server_name: str) -> Iterator[Finding]:
     """`unset` names the access settings that the operator has not chosen."""
-    if unset and facts.open_by_default:
-        text = "access is open to users of any server, as it was before the upgrade"
-        hint = f'set {" and ".join(unset)} to ["@*:{server_name}"], or to ["*"] to keep it open'
-        yield warning("access", "access_open", text, hint)
-    elif "allowed_senders" in unset:
+    if "allowed_senders" in unset:
         yield ok("access", f"limited to users of {server_name}, unless an agent lists others")
     else:
         yield ok("access", "set by allowed_senders")
-
-
-def check_bridged_access(facts: LedgerFacts, *, chosen: bool) -> Iterator[Finding]:
-    """`chosen`: the operator has set `exclude_bridged_users`."""
-    if facts.admits_bridged and not chosen:
-        text = "people on bridged networks count as local users, as they did before the upgrade"
-        hint = "set exclude_bridged_users = true, and list those who may use agents"
-        yield warning("access", "bridged_users_admitted", text, hint)
 
 
 def _check_clock(off_s: float) -> Iterator[Finding]:

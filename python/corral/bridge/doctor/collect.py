@@ -17,7 +17,6 @@ from corral.bridge.diagnosis.checks import (
     LedgerFacts,
     check_access,
     check_agent,
-    check_bridged_access,
     check_homeserver,
     check_ledger,
     check_rooms,
@@ -26,7 +25,6 @@ from corral.bridge.diagnosis.checks import (
 from corral.bridge.diagnosis.faults import check_health
 from corral.bridge.diagnosis.ledger_facts import SQL, read_facts
 from corral.bridge.doctor.unattended import check_unattended
-from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import (
     Target,
     check,
@@ -59,15 +57,11 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
         )
     )
     if ledger.error is None:
-        findings += check_access(ledger, settings.unset_access, settings.server_name)
+        findings += check_access(settings.unset_access, settings.server_name)
         findings += await diagnose_schedules(target, settings.schedules)
         async with connection(target) as database:
             with faults_named():
                 findings += await check_health(database, settings)
-        senders = settings.allowed_senders or ("*",)
-        if any(pattern.startswith(("*", "@*")) for pattern in senders):
-            chosen = settings.exclude_bridged_users is not None
-            findings += check_bridged_access(ledger, chosen=chosen)
 
     if not settings.has_accounts:
         homeserver = await homeserver_facts(settings, list(checked))
@@ -114,8 +108,6 @@ async def ledger_facts(target: Target) -> LedgerFacts:
                 return replace(
                     facts,
                     rooms=tuple((row["room_id"], row["ghost"]) for row in rooms),
-                    open_by_default=await conn.fetchval(conversations.SQL["open_by_default"]),
-                    admits_bridged=await conn.fetchval(conversations.SQL["admits_bridged"]),
                     commit_stalled=facts.writable and await _commit_stalls(conn),
                 )
     except CorralError as error:

@@ -24,7 +24,7 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
-from corral.bridge.intake import edits, events, mentions, pipeline, pull_messages, recipients
+from corral.bridge.intake import edits, events, mentions, pipeline, recipients, task_messages
 from corral.bridge.intake.agent_cards import AgentCards
 from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.events import CANCEL_WORD, Users
@@ -197,7 +197,7 @@ async def _resolve_cancel(batch: Batch, cancel: Cancel) -> Sequence[Classified]:
         return [cancel]
     message = events.parse_message(event, cancel.position)
     links = await batch.get_links(cancel.room_id)
-    if stop := pull_messages.find_stop(message, links):
+    if stop := task_messages.find_stop(message, links):
         return [stop]
     # The agents that the target leads to, each with its conversation.
     keys = {link.ghost: link.context_key for link in links if link.event_id == cancel.target}

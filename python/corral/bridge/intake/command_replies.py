@@ -9,10 +9,15 @@ from typing import Any, Final
 
 from corral.bridge import wait_causes
 from corral.bridge.chat.help_text import format_help
+from corral.bridge.context_keys import find_task
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
+from corral.bridge.intake import issue_lists
 from corral.bridge.intake.agent_cards import AgentCards
+from corral.bridge.intake.homes import list_same_home
+from corral.bridge.ledger import issue_commands
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.issues import IssueTask
 from corral.bridge.ledger.schedules.edits import COMMAND_EDITED
 from corral.bridge.ledger.waits import Waits
 from corral.bridge.limits import Policy
@@ -21,6 +26,8 @@ from corral.bridge.matrix.messages import NOTICES
 from corral.bridge.ports import Problem
 from corral.core.chat import commands
 from corral.core.chat.commands import AgentKind
+from corral.core.text import join_paragraphs
+from corral.core.wire.costs import format_cost
 
 _TEXTS: Final[Mapping[str, str]] = {
     NoticeKind.WELCOME: (
@@ -130,7 +137,30 @@ async def _list_agents(call: Invocation) -> str | Problem:
 
 
 async def _list_requests(call: Invocation) -> str:
-    return format_status(await call.waits.list_room(call.ledger, call.room_id), call.agents)
+    jobs = await call.waits.list_room(call.ledger, call.room_id)
+    tasks = await call.ledger.fetch(issue_commands.SQL["list_waiting"], call.room_id)
+    waiting = issue_lists.format_waiting([task["number"] for task in tasks])
+    if waiting and not jobs:
+        return waiting
+    return join_paragraphs(format_status(jobs, call.agents), waiting)
+
+
+async def _list_issue_tasks(call: Invocation) -> str:
+    rows = await call.ledger.fetch(issue_commands.SQL["list"], call.room_id, call.sender)
+    home = await list_same_home(call.directory, call.room_id, {row["room_id"] for row in rows})
+    listed = [
+        issue_lists.ListedTask(
+            task=IssueTask.of(row),
+            asks=row["asks"],
+            cost=row["cost"],
+            has_unpriced=bool(row["has_unpriced"]),
+        )
+        for row in rows
+        if row["room_id"] in home
+        and not call.policy.access_refusal(call.sender, call.room_id, row["ghost"])
+    ]
+    names = {key: agent.name for key, agent in call.agents.items()}
+    return issue_lists.format_overview(listed, names)
 
 
 async def _welcome(call: Invocation) -> str | None:
@@ -168,15 +198,11 @@ async def _explain_stopping(call: Invocation) -> str:
 _HANDLERS: Final[Mapping[str, Callable[[Invocation], Awaitable[str | Problem | None]]]] = {
     commands.AGENTS.name: _list_agents,
     commands.STATUS.name: _list_requests,
+    commands.ISSUES.name: _list_issue_tasks,
     commands.HELP.name: _show_help,
     NoticeKind.HOW_TO_STOP: _explain_stopping,
     NoticeKind.PLAIN_HELP: _show_help_for_word,
     NoticeKind.WELCOME: _welcome,
-}
-# Unused; releases 0.2 and 0.3 export it.
-NOTICE_KIND_OF: Final = {
-    **{f"!{name}": NoticeKind(name) for name in ("help", "agents", "status", "new", "retry")},
-    "!cancel": NoticeKind.NOTHING_TO_CANCEL,
 }
 
 
@@ -212,17 +238,28 @@ def format_agents(listed: Iterable[tuple[AgentProfile, bool]]) -> str:
     return "\n".join(lines)
 
 
+def _describe_cost(job: Mapping[str, Any]) -> str:
+    """Return nothing if the job's task has reported no cost."""
+    amount = job.get("task_cost")
+    if amount is None:
+        return ""
+    text = format_cost(amount, has_unpriced=job["has_unpriced"])
+    return f"cost so far: {text}"
+
+
 def _describe_job(job: Mapping[str, Any]) -> str:
+    cost = _describe_cost(job)
     cause = job.get("waits_for") or ""
     state = _STATES.get(job["state"], "waiting" if cause else "working")
     if cause == wait_causes.Cause.AUTOMATIC_RETRY:
         when = "when its turn comes"
         if job["retry_in_s"] > 0:
             when = f"in {wait_causes.format_limit(job['retry_in_s'])}"
-        return f"waiting for an automatic retry {when}"
+        return f"waiting for an automatic retry {when}" + (f" ({cost})" if cost else "")
     if cause in {wait_causes.Cause.ANSWER, wait_causes.Cause.CANCEL}:
         state = "waiting"
-    summary = f"{state} ({job['age_s']:.0f} s old)"
+    age = f"{job['age_s']:.0f} s old"
+    summary = f"{state} ({age}, {cost})" if cost else f"{state} ({age})"
     detail = wait_causes.TEXTS.get(cause) or job.get("step")
     return f"{summary}. {detail}" if detail else summary
 
@@ -237,5 +274,9 @@ def format_status(
     for number, job in enumerate(jobs, 1):
         name = names.get(job["ghost"], job["ghost"])
         sender = job["sender"].replace("`", "")  # a backtick would end the code span
-        lines.append(f"{number}. {name} for `{sender}`: {_describe_job(job)}")
+        subject = f"{name} for `{sender}`"
+        task = find_task(job.get("context_key"))
+        if task and task.name != sender:
+            subject += f", {task.name}"
+        lines.append(f"{number}. {subject}: {_describe_job(job)}")
     return "\n".join(lines)

@@ -32,13 +32,11 @@ from corral.bridge.incoming import (
 )
 from corral.bridge.intake import mentions, message_types, quotes
 from corral.bridge.intake.mentions import Ghosts
-from corral.bridge.matrix import fields
 from corral.bridge.matrix.fields import as_dict, as_id, as_text
 from corral.bridge.matrix.messages import AUTOMATED
 from corral.core.ids import digest
 from corral.core.text import storable
 
-ID_MAX_BYTES: Final = fields.ID_MAX_BYTES
 CANCEL_WORD: Final = "!cancel"
 CANCEL_REACTION: Final = "\N{CROSS MARK}"
 STICKER: Final = "m.sticker"
@@ -255,7 +253,8 @@ def _classify_message(message: Message, users: Users) -> list[Classified]:
     if not _has_written_text(content) and not as_dict(content, "m.mentions").get("user_ids"):
         return [Ignored(message.event_id, "not_text", message.position)]
     target = message.reply_to or message.thread_root
-    if target and keywords.is_cancel_command(mentioned.text):
+    is_cancel = target and keywords.is_cancel_command(mentioned.text)
+    if target and is_cancel and not keywords.is_stop_all(mentioned.text):
         return [Cancel(message.event_id, message.room_id, message.sender, target, message.position)]
     if mentioned.users:
         return [message.to(users.ghosts.by_user[user], mentioned.text) for user in mentioned.users]

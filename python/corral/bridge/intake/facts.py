@@ -11,7 +11,8 @@ from typing import Any, Final
 
 from corral.bridge.chat import keywords, stop_phrases
 from corral.bridge.chat.room_text import RoomText, read_room_text
-from corral.bridge.incoming import Classified, Mention
+from corral.bridge.context_keys import find_task
+from corral.bridge.incoming import Classified, Mention, NoticeKind, RoomNotice
 from corral.bridge.intake import quotes, visibility
 from corral.bridge.intake.agent_cards import AgentCards
 from corral.bridge.intake.background.queries import Queries
@@ -47,6 +48,7 @@ class Facts:
     root_author: str = ""  # likewise, of the thread's root
     # It has no mention, and somebody else may have written since its sender was asked a question.
     is_contested: bool = False
+    task: Link | None = None  # the message of an issue task or follow-up turn that it continues
     typed: RoomText = field(init=False)
     is_stop: bool = field(init=False)  # after its prefixes, it only says to stop
 
@@ -58,6 +60,11 @@ class Facts:
     def open_requests(self) -> list[Link]:
         """The sender's open requests, oldest first."""
         return _select_open_requests(self.links, self.message.sender)
+
+    @property
+    def chat_requests(self) -> list[Link]:
+        """Those of them that are in the chat's conversations. Only a reply reaches a task's."""
+        return [link for link in self.open_requests if not link.task_key]
 
     @property
     def names_agent_in_sentence(self) -> bool:
@@ -96,12 +103,19 @@ class Batch:
             facts.usable = await self.list_usable_agents(message.room_id, message.sender)
         if self._needs_links(facts, typed):
             facts.links = await self.get_links(message.room_id)
+        if (message.reply_to or message.thread_root) and not self._has_guest(message.room_id):
+            facts.task = find_task_message(message, await self.get_links(message.room_id))
         if is_unmentioned and facts.links:
             facts.root_author = await self._read_root_author(facts)
             facts.replied_author = await self._read_replied_author(facts)
         if is_unmentioned and message.reply_to is None:
             facts.is_contested = await self._has_other_writer(facts)
         return facts
+
+    def _has_guest(self, room_id: str) -> bool:
+        """Whether somebody has entered the direct chat earlier in this transaction."""
+        notices = [item for item in self.results if isinstance(item, RoomNotice)]
+        return any(one.kind == NoticeKind.GUEST and one.room_id == room_id for one in notices)
 
     def _needs_links(self, facts: Facts, typed: RoomText) -> bool:
         """Whether the message may stop, answer or follow a request, or correct a running one."""
@@ -198,6 +212,19 @@ def _select_open_requests(links: Sequence[Link], sender: str) -> list[Link]:
     return [link for link in links if link.request and link.asker == sender and not link.is_report]
 
 
+def find_task_message(message: Message, links: Sequence[Link]) -> Link | None:
+    """Return the link of the task's message that this one replies to, or whose thread it is in.
+
+    A person's open request in a task's conversation counts as its message too.
+    """
+    for anchor in filter(None, (message.reply_to, message.thread_root)):
+        for link in links:
+            is_anchor = anchor == link.request or (link.own and anchor == link.event_id)
+            if link.task_key and is_anchor:
+                return link
+    return None
+
+
 def find_direct_partner(room: Room, event: dict[str, Any]) -> str | None:
     """Return the agent that the sender was alone with when they sent the event."""
     if room.direct_since_ms is None or room.direct_since_ms > visibility.sent_ms(event):
@@ -234,6 +261,9 @@ def _link_request(request: Mention) -> Link:
         context_key=request.context_key,
         request=request.event_id,
         waiting_s=0.0,
+        pull=request.pull,
+        issue=request.issue,
+        task_key=request.context_key if find_task(request.context_key) else None,
     )
 
 

@@ -91,14 +91,22 @@ def _names_option(facts: Facts, recipient: Recipient, text: str) -> bool:
 def choose_request(facts: Facts, recipient: Recipient) -> Link | None:
     """Return the sender's open request that the message refers to, or else their oldest.
 
-    A message that names an agent or is in a thread means no other's request.
+    A message that names an agent or is in a thread means no other's request. A reply to a task
+    means only that, and no other message means an issue task.
     """
     message = facts.message
-    requests = facts.open_requests
+    if facts.task:
+        requests = [link for link in facts.open_requests if link.task_key == facts.task.task_key]
+    else:
+        requests = [link for link in facts.open_requests if not link.is_issue_task]
     if recipient.is_named and all(link.request != message.reply_to for link in requests):
         requests = [link for link in requests if link.ghost == recipient.ghost]
-    if root := message.thread_root:
+    root = message.thread_root
+    if root and not facts.task:
         requests = [link for link in requests if root in (link.event_id, *link.events)]
+    in_chat = [link for link in requests if not link.task_key]
+    if any(link.waiting_s is None and not link.awaits_retry for link in in_chat):
+        requests = in_chat  # what runs there comes before what runs beside it
     busy = {(link.ghost, link.context_key) for link in requests if not link.awaits_retry}
 
     def rank(link: Link) -> tuple[bool, ...]:

@@ -70,16 +70,6 @@ class Lookups:
         request = partial(self._client.event, ghost, room_id, event_id)
         return await self._fetch(room_id, "event", request, event_id) or {}
 
-    async def latest_content(
-        self, ghost: str, room_id: str, event: dict[str, Any]
-    ) -> dict[str, Any]:
-        """Return an event's content after its bundled edit, as the ghost sees it."""
-        if edit_id := as_id(as_dict(event, "unsigned", "m.relations", "m.replace").get("event_id")):
-            edit = await self.event(ghost, room_id, edit_id)
-            if edit.get("sender") == event.get("sender"):
-                return as_dict(edit, "content", "m.new_content")
-        return as_dict(event, "content")
-
     async def edits(self, ghost: str, room_id: str, event: dict[str, Any]) -> list[dict[str, Any]]:
         """Return the events that claim to be its sender's edits. Not every server bundles one."""
         bundled = as_dict(event, "unsigned", "m.relations", "m.replace")

@@ -119,7 +119,7 @@ class LoopBreaker:
             return item
         if not self._is_looping(notice, notice.reply_to, "", now_s):
             return item
-        if notice.command:  # its sender must learn that no schedule was made or removed
+        if notice.command:  # its sender must learn that the command has not run
             return Refusal(replace(notice.command, may_answer=False), Reason.LOOP)
         if isinstance(item, Cancel):
             return replace(item, otherwise=None)

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.chat import keywords, stop_phrases
+from corral.bridge.chat import issue_arguments, issue_replies, keywords, stop_phrases
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
     ANSWERED_BY,
@@ -32,10 +32,10 @@ from corral.bridge.intake import (
     intents,
     offers,
     prompts,
-    pull_messages,
     quotes,
     recipients,
     retries,
+    task_messages,
     typos,
     unclear_messages,
     visibility,
@@ -83,7 +83,11 @@ def _explain_answering(batch: Batch, facts: Facts) -> list[Classified]:
 def _explain_stopping(batch: Batch, facts: Facts, results: list[Classified]) -> list[RoomNotice]:
     """Return the hint for a message that may mean stop, if its sender's work goes on."""
     message = facts.message
-    earlier = [link for link in facts.open_requests if link.request != message.event_id]
+    earlier = [
+        link
+        for link in facts.open_requests
+        if link.request != message.event_id and not link.is_issue_task
+    ]
     if results:  # a later request cancels a waiting retry
         earlier = [link for link in earlier if not link.awaits_retry]
     asking = {link.ghost for link in earlier if link.asking}
@@ -124,7 +128,8 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     intent = intents.interpret_message(facts, recipient)
     if refusal is Reason.MAY_HAVE_RUN and _was_answered(facts, recipient.ghost, intent):
         return []
-    stop = pull_messages.find_stop_word(facts, is_answer=isinstance(intent, Answer))
+    stop = task_messages.find_stop_all(facts, recipient.ghost, is_refused=bool(refusal))
+    stop = stop or task_messages.find_stop_word(facts, is_answer=isinstance(intent, Answer))
     if stop and refusal not in _OUTDATED:
         return [stop] if refusal else [stop, *await _resolve_new(batch, facts, recipient)]
     if isinstance(intent, Stop) and refusal not in _OUTDATED:
@@ -190,6 +195,8 @@ async def _stops_background_work(
         return False
     if intents.choose_request(facts, recipient):
         return False
+    if any(link.is_issue_task for link in facts.open_requests):
+        return True
     return await batch.work.may_have_work(
         message.room_id, recipient.ghost, message.event_id, message.sender
     )
@@ -258,11 +265,24 @@ async def _resolve_command(
         return RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, request)
     if intent.command is commands.NOW:
         return replace(RoomNotice.in_reply(NoticeKind.NOW, request), refers_to=request.reply_to)
+    if intent.command is commands.ISSUE:
+        return _resolve_issue(facts, request)
     if intent.command in schedule_commands.COMMANDS:
         if is_creation(request.text):
             request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)
         return replace(RoomNotice.in_reply(NoticeKind.SCHEDULE, request), command=request)
     return RoomNotice.in_reply(intent.command.name, request)
+
+
+def _resolve_issue(facts: Facts, request: Mention) -> RoomNotice:
+    """Return the notice that stores `!issue`, or a hint, after which an edit can correct it."""
+    arguments = issue_arguments.parse_command(request.text)
+    if isinstance(arguments, str):
+        return typos.make_hint(facts, request.ghost, arguments)
+    if request.attachments:
+        return typos.make_hint(facts, request.ghost, issue_replies.HAS_FILES)
+    notice = RoomNotice.in_reply(NoticeKind.ISSUE, request)
+    return replace(notice, command=request, body=issue_replies.NOT_RUN)
 
 
 async def _resolve_retry(

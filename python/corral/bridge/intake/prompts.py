@@ -16,6 +16,7 @@ from corral.bridge.ledger.conversations import Link
 from corral.bridge.limits import PROMPT_DEFAULT_BYTES, PROMPT_SAFE_BYTES, Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
 from corral.bridge.matrix.messages import OUR_ID, SEPARATE, is_question
+from corral.core.chat import commands
 from corral.core.chat.grammar import Kind, parse_message
 
 
@@ -94,6 +95,17 @@ class PromptBuilder:
         if request.has_thread_gap and len(thread_gaps.NOTE) <= self._free_bytes():
             request.history = f"{request.history}\n\n{thread_gaps.NOTE}".lstrip()
 
+    async def continue_task(self, link: Link) -> None:
+        """Put the request into the conversation of a task's message, if the asker may read that."""
+        request = self._request
+        if link.asker != request.sender:
+            message = await self._reader.fetch(link.request or link.event_id)
+            if not await self._reader.may_read(message):
+                return
+        request.context_key = link.task_key
+        request.pull = link.pull
+        request.issue = link.issue
+
     async def choose_context(self, links: Sequence[Link]) -> str:
         """A thread or reply continues the context of its anchor, if the asker may read that."""
         request = self._request
@@ -167,6 +179,8 @@ async def compose_prompt(
     content = facts.event["content"]
     reader = Reader(batch.lookups, request, visibility.sent_ms(facts.event), facts.local)
     prompt = PromptBuilder(reader, batch.ghosts, batch.rules)
+    if facts.task and facts.task.ghost == request.ghost and _may_enter_task(request, intent):
+        await prompt.continue_task(facts.task)
     own_files = request.attachments
     summary = request.summary
     if request.reply_to and not await prompt.add_quote(request.reply_to, content):
@@ -186,6 +200,15 @@ async def compose_prompt(
         links = await batch.get_links(request.room_id)
         request.answer_only = await answers.is_answer_only(reader, batch.store, links)
     return prompt
+
+
+def _may_enter_task(request: Mention, intent: Command | Answer | Request) -> bool:
+    """A command that ends or leaves a conversation is the chat's, so that a task keeps its own."""
+    if isinstance(intent, Command):
+        return intent.command is commands.NOW
+    if isinstance(intent, Request) and intent.starts_conversation:
+        return False
+    return not any(commands.BY_NAME[name].leaves_session for name in request.summary.names)
 
 
 async def add_conversation(

@@ -75,9 +75,9 @@ def find_recipients(facts: Facts, ghosts: Ghosts, rules: RoomRules) -> list[Reci
 
 def aim_correction(facts: Facts, recipient: Recipient) -> Recipient:
     """Outside threads, `!now` means the conversation of its sender's only running request."""
-    if facts.message.thread_root or facts.typed.leading_command is not commands.NOW:
+    if facts.message.thread_root or facts.task or facts.typed.leading_command is not commands.NOW:
         return recipient
-    started = [link for link in facts.open_requests if link.waiting_s is None]
+    started = [link for link in facts.chat_requests if link.waiting_s is None]
     if recipient.via is not Via.COMMAND:
         started = [link for link in started if link.ghost == recipient.ghost]
     running = {
@@ -147,7 +147,7 @@ def _find_command_agents(facts: Facts) -> list[Recipient]:
 def _find_requested_agent(facts: Facts, rules: RoomRules) -> list[Recipient]:
     """A file without a mention belongs to a request that its sender has made."""
     message = facts.message
-    requests = [link for link in facts.open_requests if not link.awaits_retry]
+    requests = [link for link in facts.chat_requests if not link.awaits_retry]
     if message.reply_to or message.thread_root or not requests:
         return []
     if not rules.merge_messages or not quotes.extract_attachments(message.content):

@@ -20,9 +20,10 @@ from corral.bridge.intake.agent_cards import AgentCards
 from corral.bridge.intake.background import notices as work_notices
 from corral.bridge.intake.background.notices import WorkNotices
 from corral.bridge.intake.command_replies import AgentProfile, Invocation
+from corral.bridge.intake.issue_command import IssueCommand
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.pull_overview import PullOverview
-from corral.bridge.ledger import offers, pull_stops, steering
+from corral.bridge.ledger import issue_commands, offers, pull_stops, steering
 from corral.bridge.ledger.conversations import SQL, Conversations
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.waits import Waits
@@ -87,6 +88,7 @@ class RoomNotices:
     work: WorkNotices | None = None
     _asking: dict[str, asyncio.Task[str | Problem | None]] = field(default_factory=dict)
     pulls: PullOverview | None = None
+    issue_command: IssueCommand | None = None
 
     async def run(self, active: asyncio.Event) -> None:
         """Deliver notices while `active` is set, until cancelled."""
@@ -113,6 +115,7 @@ class RoomNotices:
             self._purge_at_s = now_s + PURGE_EVERY_S
             await self.ledger.execute(SQL["purge"], LINK_RETENTION)
             await self.ledger.execute(pull_stops.SQL["purge"], LINK_RETENTION)
+            await self.ledger.execute(issue_commands.SQL["purge"])
 
     async def _deliver(self, row: Any) -> None:
         """Perform one notice, and record the outcome unless it must be retried."""
@@ -226,7 +229,11 @@ class RoomNotices:
 
     async def _compose_text(self, row: Any) -> str | Problem | None:
         """Return the notice's Markdown, or None if it has nothing to post."""
+        if self.issue_command is not None and row["command"] is not None:
+            return await self._wait_for_agents(row, self.issue_command.run)
         if row["body"] is not None:
+            if asking := self._asking.pop(row["notice_id"], None):  # it has its reply, or a stop's
+                asking.cancel()
             return str(row["body"])
         if row["kind"] == NoticeKind.DELAYED:
             text = await self.waits.compose_notice(self.ledger, row["notice_id"])

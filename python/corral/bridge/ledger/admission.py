@@ -365,9 +365,3 @@ def _log_plan(txn_id: str, plan: Plan, epoch: int, redacted: list[str]) -> None:
     audit.log_redactions(redacted)
     for job_id, event_id in plan.edited:
         audit.log_edit(job_id, event_id)
-
-
-async def drain(admission: LedgerAdmission) -> None:
-    """Close the connection, ignoring errors."""
-    with contextlib.suppress(Exception):
-        await admission.close()

@@ -8,7 +8,7 @@ from corral.bridge import ids
 from corral.bridge.budgets import accounts_of
 from corral.bridge.chat import approvals
 from corral.bridge.chat.approvals import Answered, Question, Unclear
-from corral.bridge.context_keys import remove_branch
+from corral.bridge.context_keys import TaskKind, find_task, remove_branch
 from corral.bridge.domain import (
     ONCE_PER_WINDOW,
     RATE_LIMITS,
@@ -94,6 +94,7 @@ class Plan:
     asides: dict[str, Question] = field(default_factory=dict)  # by new job; each has a notice
     delayed: dict[str, float] = field(default_factory=dict)  # ages of new jobs that may be asides
     dropped: list[tuple[str, str]] = field(default_factory=list)  # waiting retry and follow-up
+    bare_stops: list[RoomNotice] = field(default_factory=list)  # replies to those that name no task
 
     @property
     def jobs_alone(self) -> bool:
@@ -354,6 +355,8 @@ class _Planner:
     def _plan_notice(self, notice: RoomNotice) -> None:
         """`!new` also closes the open questions of the conversation that it ends."""
         self._plan.notices.append(notice)
+        if notice.kind == NoticeKind.NOTHING_TO_CANCEL:
+            self._plan.bare_stops.append(notice)
         if notice.kind != NoticeKind.NEW:
             return
         for job in self._asking_jobs(notice.room_id):
@@ -371,7 +374,10 @@ class _Planner:
         """If no open job is affected, post the fallback notice."""
         if cancel.ghost and not self._take_key(cancel.event_id, cancel.ghost):
             self._plan.ignored += 1
-        elif not self._cancel_jobs(cancel):
+            return
+        if cancel.otherwise:
+            self._plan.bare_stops.append(cancel.otherwise)
+        if not self._cancel_jobs(cancel):
             self._plan.ignored += 1
             if cancel.otherwise:
                 self._plan.notices.append(cancel.otherwise)
@@ -402,8 +408,9 @@ class _Planner:
         """Return the jobs that the cancellation names and its sender may cancel, each once."""
         targets: dict[str, OpenJob] = {}
         for index, job in enumerate(jobs):
-            events = (job.event_id, job.thread_root, *job.ours, *job.merged, *job.attempt_events)
-            is_named = cancel.target in events
+            events = (job.event_id, *job.ours, *job.merged, *job.attempt_events)
+            is_in_thread = cancel.target == job.thread_root and not _is_issue_task(job)
+            is_named = cancel.target in events or is_in_thread
             if is_named and self._may_cancel(cancel, job) and cancel.applies_to(job.ghost):
                 targets[job.job_id] = job
                 if cancel.whole_turn:
@@ -498,6 +505,12 @@ class _Planner:
         return True
 
 
+def _is_issue_task(job: OpenJob) -> bool:
+    """Whether the job is an issue task's own, and no person's reply to it."""
+    task = find_task(job.context_key)
+    return task is not None and task.kind is TaskKind.ISSUE and job.origin != Origin.MESSAGE
+
+
 def _has_details(message: Mention) -> bool:
     """Whether the job needs more than the columns that every job gets."""
     is_flagged = message.mergeable or message.plain or message.retry_of or message.steers
@@ -555,7 +568,8 @@ def _shares_sender_and_conversation(request: Mention | OpenJob, job: OpenJob) ->
 def _ends_conversation(command: RoomNotice, job: OpenJob) -> bool:
     """Whether `!new` ends the job's conversation. Outside threads, it ends all of its sender's."""
     key = job.context_key or job.room_id
-    if RULES_OF[job.origin].needs_reply:  # an isolated run has a conversation of its own
+    # An isolated run and a task have conversations of their own.
+    if RULES_OF[job.origin].needs_reply or find_task(key):
         return key == command.context_key
     is_own = command.thread_root is None and job.sender == command.sender
     return is_own or remove_branch(key) == command.context_key

@@ -12,6 +12,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import Origin, Reason
 from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
 from corral.bridge.ledger import dependents, kinds
+from corral.bridge.origins import ISSUE_ORIGINS, RULES_OF
 from corral.core.chat.commands import COMMANDS
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
@@ -119,6 +120,10 @@ async def _cancel(
         f"I will not continue your request, because {because}. "
         "To repeat it anyway, reply to this notice with `!retry`."
     )
+    if retry["origin"] in ISSUE_ORIGINS:  # the summary notifies
+        header = RULES_OF[retry["origin"]].header.format(name=retry["origin_name"])
+        text = f"{header} {text}"
+        notify = False
     notice_id = ids.room_notice(NoticeKind.SCHEDULE, job_id, retry["ghost"])
     await connection.execute(SQL["end"], job_id, Reason.CANCELED, because)
     await connection.execute(SQL["release_pulls"], job_id)

@@ -23,6 +23,7 @@ class Conversation(NamedTuple):
     key: str
     is_isolated: bool = False  # a schedule's or webhook's own, which no message continues
     had_guest: bool = False  # somebody has entered its direct chat since it began
+    is_issue_task: bool = False
 
 
 class Owner(NamedTuple):
@@ -33,6 +34,7 @@ class Owner(NamedTuple):
     sender: str
     thread_root: str | None = None
     context_key: str | None = None
+    task: str | None = None  # the one that a `!retry` continues, if a budget ends the work
 
 
 async def list_conversations(ledger: Ledger, room_id: str) -> list[Conversation]:

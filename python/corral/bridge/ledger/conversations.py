@@ -23,9 +23,12 @@ from corral.bridge.ledger import (
     automatic_retries,
     background,
     dependents,
+    issue_commands,
+    issues,
     kinds,
     pull_stops,
     steering,
+    stops,
 )
 from corral.bridge.ledger.admission_plan import NewJob, Plan
 from corral.bridge.ledger.database import Ledger
@@ -71,6 +74,9 @@ class Link:
     awaits_retry: bool = False  # it is an automatic retry or a dependent message, and not queued
     events: Sequence[str] = ()  # further events that name it
     pull: str | None = None  # it is a message about a pull request that is still followed
+    issue: str | None = None  # or about that task of `bridge_issues`
+    task_key: str | None = None  # of the task's conversation that a reply to it continues
+    is_issue_task: bool = False  # the job is an issue task's own, and no person's reply to it
 
     @property
     def answer_code(self) -> str:
@@ -109,16 +115,6 @@ class Conversations:
     async def latest_turn(self, room_id: str, ghost: str, anchor: str | None) -> Any:
         """Return the row of the last job that reached the agent, or None."""
         return await self._ledger.fetchrow(SQL["latest_turn"], room_id, ghost, anchor)
-
-    async def retry_target(
-        self, command: Mention, ghost: str | None, job_id: str | None = None
-    ) -> Any:
-        """Return the job that a `!retry` refers to. Unused; releases 0.3 to 0.5 export it."""
-        candidates = [[job_id]] if job_id else await self.find_retry_candidates(command, ghost)
-        if len(candidates) != 1:
-            return None
-        requests = await self.read_requests(candidates[0])
-        return requests[0] if requests else None
 
     async def find_retry_candidates(self, command: Mention, ghost: str | None) -> list[list[str]]:
         """Return the jobs that a `!retry` could mean, each with its follow-ups."""
@@ -193,6 +189,8 @@ async def write(
         if await _add_notice(connection, notice):  # a redelivered command is not applied again
             await _name_jobs(connection, notice)
             await _apply(connection, notice, plan, limits)
+    for stop in plan.bare_stops:
+        await stops.report_remaining(connection, stop)
 
 
 async def _write_details(connection: Connection, job: NewJob) -> None:
@@ -204,6 +202,8 @@ async def _write_details(connection: Connection, job: NewJob) -> None:
         request.context_key,
         request.mergeable,
         request.plain,
+        request.pull,
+        request.issue,
     )
     if request.summary.kind is not Kind.REQUEST:
         await kinds.store_summary(connection, job.job_id, request.summary)
@@ -312,7 +312,9 @@ async def _apply(
     connection: Connection, notice: RoomNotice, plan: Plan, limits: ScheduleLimits
 ) -> None:
     """Jobs are locked before contexts, in the same order as a worker locks them."""
-    if notice.command and notice.edited_ms is not None:
+    if notice.command and notice.kind == NoticeKind.ISSUE:
+        await issue_commands.store(connection, notice.notice_id, notice.command)
+    elif notice.command and notice.edited_ms is not None:
         await edits.apply_edit(
             connection, notice.notice_id, notice.command, notice.edited_ms, limits
         )
@@ -324,6 +326,10 @@ async def _apply(
         await retries.cancel_retries(connection, notice)
     elif notice.kind == NoticeKind.PULL_STOP:
         await pull_stops.apply_stop(connection, notice)
+    elif notice.kind == NoticeKind.ISSUE_STOP:
+        await stops.stop_issue(connection, notice)
+    elif notice.kind == NoticeKind.STOP_ALL:
+        await stops.stop_all(connection, notice, _list_later_jobs(plan, notice))
     elif notice.kind == NoticeKind.NEW:
         await _end_conversation(connection, notice.context_key or notice.room_id, notice, plan)
     elif notice.kind == NoticeKind.NOW:
@@ -343,5 +349,6 @@ async def _apply(
             SQL["move_predecessors"],
             store.SQL["move"],
             pull_stops.SQL["move"],
+            issues.SQL["move"],
         ):
             await connection.execute(statement, notice.context_key, notice.ghost, notice.room_id)

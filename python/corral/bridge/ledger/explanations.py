@@ -22,7 +22,9 @@ Row = Mapping[str, Any]
 def explain_job(row: Row) -> list[str]:
     """Describe a job's state and the next step, one sentence per line."""
     lines = [f"Job {row['job_id']}, for {row['ghost']} in {row['room_id']}: {row['state']}."]
-    if row.get("origin", Origin.MESSAGE) != Origin.MESSAGE:
+    if row.get("issue"):
+        lines.append(f"It belongs to the task for issue {row['issue']}.")
+    elif row.get("origin", Origin.MESSAGE) != Origin.MESSAGE:
         lines.append(f"No message started it: it is {row['event_id']}.")
     if row.get("merged"):
         lines.append(f"Its turn also has the later messages {', '.join(row['merged'])}.")

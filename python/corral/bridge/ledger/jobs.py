@@ -16,7 +16,7 @@ from corral.bridge.domain import (
     State,
 )
 from corral.bridge.ledger.kinds import read_summary
-from corral.bridge.origins import RULES_OF, OriginRules
+from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS, RULES_OF, OriginRules
 from corral.core.chat.grammar import Summary
 from corral.core.sqlfiles import load_sql
 
@@ -82,6 +82,7 @@ class Job:
     origin_name: str | None = None
     quiet: bool = False  # it may end without posting
     cost: float = 0.0
+    budget_stop: str | None = None  # the reason, if a used-up budget has cancelled its task
     asks_approval: bool = False
     choices: Sequence[str] = ()  # digests of its latest question's options
     held: bool = False  # its turn was held for an operator
@@ -91,6 +92,7 @@ class Job:
     aside_to: str | None = None  # the job during whose approval it was written
     aside_generation: int | None = None  # that job's question
     retry_of: str | None = None
+    failed_job: str | None = None  # set if no person has asked for this retry
     repeats_work: bool = False  # it retries a job that may have reached the agent
     step: str | None = None  # Markdown on what the agent is doing
     progress_event_id: str | None = None  # of a direct chat's message; empty: possibly sent
@@ -119,6 +121,7 @@ class Job:
     pull_notice: str | None = None
     rings: bool = False
     audience: Sequence[str] = ()
+    issue: str | None = None  # the task in whose conversation it runs; see `ledger.issues`
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":
@@ -157,8 +160,13 @@ class Job:
     @property
     def may_be_retried(self) -> bool:
         """Whether its sender can send `!retry`, if it fails in a way that allows that."""
-        is_unprompted = self.origin in (Origin.LATE, Origin.PULL)
+        is_unprompted = self.origin in (Origin.LATE, *FORGE_ORIGINS)
         return self.has_event or (is_unprompted and bool(self.sender))
+
+    @property
+    def starts_issue(self) -> bool:
+        """Whether it is an issue task's job, and no earlier one may have reached the agent."""
+        return self.origin in ISSUE_ORIGINS and not self.repeats_work
 
     @property
     def is_pull_notice(self) -> bool:

@@ -33,7 +33,7 @@ async def store_summary(connection: Connection, job_id: str, summary: Summary) -
 
 
 async def classify_old_jobs(connection: Connection) -> None:
-    """Store the kind of each open job that has none. An older bridge may still be writing them."""
+    """Store the kind of each open job that an older bridge has left without one."""
     for row in await connection.fetch(SQL["list_unclassified"]):
         kind, names = read_summary(row)
         await connection.execute(SQL["classify"], row["job_id"], kind.value, names, row["prompt"])

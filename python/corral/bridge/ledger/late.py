@@ -5,10 +5,10 @@ from typing import Any, Final
 
 from corral.bridge import crashpoints
 from corral.bridge.connection import Connection
-from corral.bridge.context_keys import ContextKey, remove_branch
+from corral.bridge.context_keys import ContextKey, find_task, remove_branch
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger import background, unprompted
+from corral.bridge.ledger import background, costs, unprompted
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.pull_events import EventAdmission
@@ -28,6 +28,7 @@ class Result(StrEnum):
     ADMITTED = "admitted"
     REPEATED = "repeated"
     SKIPPED = "skipped"
+    CHARGED = "charged"  # it only reports a cost, and gets no job
     DEFERRED = "deferred"  # the queue is full, and the cursor has not moved
 
 
@@ -61,19 +62,27 @@ async def admit_task(
             await _skip(connection, ghost, task, NO_CONVERSATION)
             return Result.SKIPPED
         job = _build_job(ghost, task, place)
+        if task.cost_report:
+            async with connection.transaction():
+                await costs.record_report(connection, task.cost_report, _find_owner(job))
+                await costs.enforce_budgets(connection, limits.budgets)
+                await connection.execute(SQL["advance"], ghost, task.cursor)
+                crashpoint(crashpoints.COST_REPORTED)
         why = refusal(job.owner, job.room_id, ghost) if job.owner else None
         if why:
             owner = background.Owner(job.room_id, ghost, job.owner or "")
             await background.queue_stop(NoticeKind.ACCESS_LOST, task.task_id, owner, connection)
             await _skip(connection, ghost, task, why)
             return Result.SKIPPED
+        if task.cost_report:
+            return Result.CHARGED
         async with connection.transaction():
             [verdict] = await unprompted.admit(connection, [job], limits)
             if verdict.refusal:
                 return Result.DEFERRED
             if verdict.stored and place["followed"]:
                 after_job = place["job_id"] if task.after_reply else None
-                inherited = (place["first_job"], place["pull"], place["audience"])
+                inherited = (place["first_job"], place["pull"], place["audience"], place["issue"])
                 await connection.execute(SQL["set_followed"], job.job_id, after_job, *inherited)
             await connection.execute(SQL["advance"], ghost, task.cursor)
     crashpoint(crashpoints.LATE_ADMITTED)
@@ -111,6 +120,9 @@ def _build_job(ghost: str, task: LateTask, place: Any) -> UnpromptedJob:
         key = ContextKey.parse(place["context_key"])
         room_id = key.room_id
         thread_root = key.thread_root or None
+    context_key = place["context_key"]
+    if not find_task(context_key):
+        context_key = remove_branch(context_key)
     return UnpromptedJob(
         origin=Origin.LATE,
         name=ghost,
@@ -119,12 +131,17 @@ def _build_job(ghost: str, task: LateTask, place: Any) -> UnpromptedJob:
         ghost=ghost,
         owner=owner if owner.startswith("@") else None,
         thread_root=thread_root,
-        context_key=remove_branch(place["context_key"]),
+        context_key=context_key,
         task_id=task.task_id,
         context_id=task.context_id or None,
         plain=place["plain"],
         quiet=True,
     )
+
+
+def _find_owner(job: UnpromptedJob) -> background.Owner:
+    key = remove_branch(job.context_key) or job.room_id
+    return background.Owner(job.room_id, job.ghost, job.owner or "", job.thread_root, key)
 
 
 async def _skip(connection: Connection, ghost: str, task: LateTask, why: str) -> None:

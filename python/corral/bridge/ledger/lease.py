@@ -25,6 +25,7 @@ from corral.bridge.ledger.jobs import LOCKING, RELEASING, SQL, Change, Clocks, C
 from corral.bridge.ledger.steering import SteeringStore
 from corral.bridge.ports import TaskView
 from corral.core.backoff import Backoff
+from corral.core.wire.costs import TaskCost
 from corral.core.wire.status_facts import Failure
 
 T = TypeVar("T")
@@ -93,6 +94,7 @@ class LeasedJob:
         self._on_change = changed
         self._due_at_claim = self.job.due_at
         self._result_at_s = -math.inf  # monotonic time just before we stored the result
+        self._recorded_total: TaskCost | None = None
 
     # ---- the lease
 
@@ -146,10 +148,15 @@ class LeasedJob:
     async def adopt_task(self, *, task_timeout_s: float) -> None:
         await self.change("adopt_task", timedelta(seconds=task_timeout_s))
 
-    async def record_cost(self, cost: float) -> None:
-        """`cost` is the task's total so far, so recording it again changes nothing."""
-        if cost > self.job.cost:
-            await self.change("spent", cost)
+    async def record_cost(self, view: TaskView) -> None:
+        """Charge what the task's total has grown by. Recording it again changes nothing."""
+        total = view.task_cost
+        if total is None:
+            if view.cost > self.job.cost:
+                await self.change("spent", view.cost)
+        elif total != self._recorded_total:
+            await self.change("task_spent", total.task, total.amount, total.has_unpriced)
+            self._recorded_total = total
 
     async def hold_queue(self) -> None:
         """Have the messages behind the job deferred if it ends unfinished."""
@@ -345,11 +352,6 @@ class LeasedJob:
 
     async def is_mode_changed(self) -> bool:
         return bool(await self._retry_read(self._ledger.fetchval, "is_mode_changed"))
-
-    async def read_context_id(self) -> str | None:
-        """The context id of this room's conversation with the agent."""
-        context_id, _ = await self.read_conversation()
-        return context_id
 
     async def read_conversation(self) -> tuple[str | None, str]:
         """Return the conversation's context id, and its `Chat.lineage`."""

@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
 from itertools import product
 from typing import Final
 
 from corral.bridge.budgets import MEASURES, Budgets, Scope
 from corral.bridge.domain import OPEN, Reason, State
+from corral.bridge.ledger import costs
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.jobs import Job
@@ -36,6 +38,12 @@ class JobMetrics:
             "budget_used_ratio",
             "Share of a daily budget that is used; for senders, the highest",
             ["scope", "agent", "measure"],
+        )
+        self._cost = metrics.gauge(
+            "cost_today", "Known cost since midnight; absent while there is none", ["agent"]
+        )
+        self._unpriced = metrics.gauge(
+            "unpriced_tasks_today", "Tasks whose cost leaves out calls without a price", ["agent"]
         )
         self._open = metrics.gauge("jobs", "Open jobs, by state", ["state"])
         self._oldest = metrics.gauge(
@@ -101,8 +109,19 @@ class JobMetrics:
             if await asyncio.to_thread(health.check_disk, path):
                 full_disks += 1
         self._full_disks.set(full_disks)
+        await self._refresh_costs(ledger)
         if self._budgets.limit(*Scope):
             await self._refresh_budgets(ledger)
+
+    async def _refresh_costs(self, ledger: Ledger) -> None:
+        midnight, _ = self._budgets.day_of(datetime.now(UTC))
+        rows = await ledger.fetch(costs.SQL["read_today"], midnight)
+        self._cost.clear()
+        self._unpriced.clear()
+        for row in rows:
+            if row["cost"]:  # zero may mean that the agent reports none
+                self._cost.labels(row["ghost"]).set(round(row["cost"], 6))
+            self._unpriced.labels(row["ghost"]).set(row["unpriced"])
 
     async def _refresh_budgets(self, ledger: Ledger) -> None:
         async with ledger.connection() as connection:

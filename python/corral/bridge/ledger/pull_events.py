@@ -8,11 +8,12 @@ from corral.bridge import ids
 from corral.bridge.budgets import Scope
 from corral.bridge.chat import pull_texts
 from corral.bridge.connection import Connection
-from corral.bridge.context_keys import ContextKey
+from corral.bridge.context_keys import ContextKey, Task, TaskKind
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.ledger import budgets, unprompted
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
+from corral.bridge.origins import RULES_OF
 from corral.bridge.ports import LateTask
 from corral.core.sqlfiles import load_sql
 from corral.core.text import join_paragraphs
@@ -81,7 +82,8 @@ class EventAdmission:
         stopped_at = before.stopped_at if before else None
         if request is None:  # nothing proves that it is later
             return before if stopped_at else self._guess_chat() or before
-        if before and request["pull"]:  # a follow-up turn has pushed
+        if before and request["pull"] and request["origin"] != Origin.MESSAGE:
+            # A follow-up turn has pushed.
             return before
         if before and stopped_at and request["task_seq"] < (before.task_seq or 0):
             return before
@@ -94,7 +96,7 @@ class EventAdmission:
             context_id=self.task.context_id,
             task=self.event.task,
             task_seq=request["task_seq"],
-            stopped_at=None if request["origin"] == Origin.MESSAGE else stopped_at,
+            stopped_at=None if RULES_OF[request["origin"]].is_prompted else stopped_at,
         )
 
     def _guess_chat(self) -> Pull | None:
@@ -158,13 +160,14 @@ class EventAdmission:
     def _build_turn(self, pull: Pull) -> UnpromptedJob:
         event = self.event
         context_id = ids.pull_context(self.ghost, event.conversation or event.pull)
+        branch = str(Task(TaskKind.PULL, event.number, context_id))
         return replace(
             self._build_notice(pull),
             origin=Origin.PULL,
             name=str(event.number),
             key=f"{self.ghost}:{event.pull}:{event.id}",
             prompt=pull_texts.format_prompt(str(event.number), is_retry=False),
-            context_key=str(ContextKey(pull.room_id, pull.thread_root or "", branch=context_id)),
+            context_key=str(ContextKey(pull.room_id, pull.thread_root or "", branch=branch)),
             task_id=None,
             context_id=context_id,
         )

@@ -101,30 +101,6 @@ class OpenJob:
             overtaken=self.overtaken,
         )
 
-    def answers_in(self, root: str | None) -> bool:
-        """Whether `root` is the job's thread root, its mention or an event posted for it."""
-        return root is not None and (root in self.ours or root in {self.thread_root, self.event_id})
-
-    def addressed_by(self, event: Mention) -> bool:
-        """Whether the asker's message refers to this job, or is in its direct chat.
-
-        Unused; releases 0.2 and 0.3 export it. `approvals` decides what answers a question.
-        """
-        if (
-            event.room_id != self.room_id
-            or event.sender != self.sender
-            or event.ghost != self.ghost
-        ):
-            return False
-        return event.direct or self.is_referenced_by(event)
-
-    def is_referenced_by(self, event: Mention) -> bool:
-        return (
-            event.reply_to in self.ours
-            or self.answers_in(event.thread_root)
-            or self.answers_in(event.quoted_thread)
-        )
-
     def asked_after(self, message: Mention) -> bool:
         """Whether the sender wrote this message without having seen the current question."""
         if has_seen(message, self.question):

@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from corral.bridge import ids
 from corral.bridge.connection import Connection
+from corral.bridge.context_keys import find_task
 from corral.bridge.domain import RETRYABLE
 from corral.bridge.incoming import Mention, NoticeKind, RoomNotice
 from corral.bridge.ledger import dependents, kinds, unprompted
@@ -52,8 +53,9 @@ async def mark_request(connection: Connection, job_id: str, request: Mention) ->
         return
     refusal = await _mark_job(connection, job_id, row)
     if refusal and not request.summary.is_instant:
+        text = _name_task(refusal, request.context_key)
         notice = RoomNotice.in_reply(NoticeKind.STEERING, request)  # it replaces an aside's hint
-        await connection.execute(SQL["add_notice"], job_id, notice.notice_id, notice.kind, refusal)
+        await connection.execute(SQL["add_notice"], job_id, notice.notice_id, notice.kind, text)
 
 
 async def mark_waiting(connection: Connection, command: RoomNotice, later: list[str]) -> None:
@@ -68,7 +70,14 @@ async def mark_waiting(connection: Connection, command: RoomNotice, later: list[
     )
     row = await connection.fetchrow(SQL["find_turn"], job_id, _FOR_ANY_SENDER)
     refusal = await _mark_job(connection, job_id, row) if row else NOTHING_WAITS
-    await connection.execute(SQL["set_reply"], command.notice_id, refusal)
+    text = _name_task(refusal, command.context_key) if refusal else None
+    await connection.execute(SQL["set_reply"], command.notice_id, text)
+
+
+def _name_task(text: str, context_key: str | None) -> str:
+    """Begin a notice with its task's header, if it is about an issue task or a follow-up."""
+    task = find_task(context_key)
+    return f"{task.header} {text}" if task else text
 
 
 async def _mark_job(connection: Connection, job_id: str, row: Any) -> str | None:
@@ -124,6 +133,7 @@ class SteeringStore:
         is_command = job.summary.is_instant
         if outcome is Steering.UNKNOWN and not is_command:
             text = await self._add_retry_offer(text, job.steers)
+        text = _name_task(text, job.context_key)
         async with self._ledger.connection() as connection, connection.transaction():
             if job.queued_behind:
                 await unprompted.lock_intake(connection)

@@ -60,6 +60,8 @@ class UnpromptedJob:
     @property
     def stored_context_key(self) -> str | None:
         """An existing task must not bring back a context that `!new` has ended."""
+        if context_keys.find_task(self.context_key):
+            return self.context_key
         if self.isolated or self.task_id:
             return context_keys.add_branch(self.context_key or self.room_id, self.job_id)
         return self.context_key

@@ -28,15 +28,19 @@ async def resolve_room(
         if not isinstance(entry, dict):
             return entry
         room_id = as_id(entry.get("room_id")) or ""
-    # Follow upgrades as far as the ghost has joined the successors.
+    # Follow upgrades as far as the ghost has joined the successors, but not out of encryption.
     joined: str | Problem = Forbidden("not_in_room")
+    was_encrypted = False
     for _ in range(UPGRADES_MAX):
         room = await directory.get(room_id)
         if not isinstance(room, Room | Forbidden):
             return room
         if isinstance(room, Forbidden) or (room.known and ghost not in room.ghosts):
             break
+        if was_encrypted and not room.encrypted:
+            break
         joined = room_id
+        was_encrypted = room.encrypted
         if room.successor is None:
             break
         room_id = room.successor

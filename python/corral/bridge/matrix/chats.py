@@ -1,8 +1,14 @@
 """Describe a room to an agent. No I/O."""
 
+from corral.bridge.context_keys import add_branch
 from corral.bridge.matrix.directory import Room
 from corral.core.ids import hex_id
 from corral.core.wire.chats import PEOPLE_MAX, Chat, digest_user
+
+
+def identify_place(ghost: str, context_key: str) -> str:
+    """Return `Chat.place`, which all conversations of one room or thread share."""
+    return hex_id("corral.bridge.place/1", ghost, add_branch(context_key, ""))
 
 
 def describe_room(room_id: str, room: Room) -> Chat:

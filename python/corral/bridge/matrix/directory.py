@@ -113,7 +113,11 @@ class RoomDirectory:
                 changed.set()
 
     async def predecessor(self, ghost: str, room_id: str) -> str | Problem | None:
-        """Return the room that this one replaced. Anyone can name any room, so both must agree."""
+        """Return the room whose conversation and pending replies this one takes over.
+
+        Anyone can name any room, so both must agree. An unencrypted room takes over nothing from
+        an encrypted one, because the homeserver could then read it.
+        """
         create = await self._client.state(ghost, room_id, "m.room.create")
         if not isinstance(create, dict):
             return create
@@ -123,7 +127,15 @@ class RoomDirectory:
         tombstone = await self._client.state(ghost, old, "m.room.tombstone")
         if not isinstance(tombstone, dict):
             return tombstone
-        return old if tombstone.get("replacement_room") == room_id else None
+        if tombstone.get("replacement_room") != room_id:
+            return None
+        before = await self._client.state(ghost, old, "m.room.encryption")
+        if not isinstance(before, dict):
+            return before
+        after = await self._client.state(ghost, room_id, "m.room.encryption")
+        if not isinstance(after, dict):
+            return after
+        return None if before and not after else old
 
     async def _read(self, room_id: str) -> Room | Problem:
         """Read the room through the first ghost that may. It is empty if no ghost is a member."""

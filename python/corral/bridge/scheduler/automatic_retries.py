@@ -7,13 +7,14 @@ from functools import partial
 from typing import Any
 
 from corral.bridge import crashpoints, periodic
-from corral.bridge.budgets import accounts_of
-from corral.bridge.chat import pull_texts, retry_policy
+from corral.bridge.chat import retry_policy
 from corral.bridge.connection import Connection
-from corral.bridge.domain import RATE_LIMITS, Limits, Origin, Reason
+from corral.bridge.domain import RATE_LIMITS, Limits, Reason
 from corral.bridge.incoming import Mention, Refusal
+from corral.bridge.intake.retries import GO_ON
 from corral.bridge.ledger import automatic_retries, budgets, conversations, dependents, unprompted
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.origins import FORGE_ORIGINS, RULES_OF
 from corral.core.crashpoints import crashpoint
 
 
@@ -64,11 +65,10 @@ class AutomaticRetries:
     async def _read_turn(self, turn: Sequence[Any]) -> Mention | Refusal | None:
         head = turn[0]
         command = _build_command(head)
-        if head["origin"] != Origin.PULL:
+        if head["origin"] not in FORGE_ORIGINS:
             return await self.read_request(command, [row["failed_job"] for row in turn])
-        # A follow-up has no message, and the worker checks its owner.
-        text = pull_texts.format_prompt(head["origin_name"], is_retry=True)
-        return replace(command, text=text, retry_of=head["failed_job"])
+        # It has no message. The worker words its prompt, and checks its owner.
+        return replace(command, text=GO_ON, retry_of=head["failed_job"])
 
     async def _find_objection(
         self, connection: Connection, retry: Any, request: Mention
@@ -76,8 +76,7 @@ class AutomaticRetries:
         if not retry["failed_early"] and retry_policy.has_slash_command(request.text):
             return retry_policy.SLASH_COMMAND  # after an edit, or from release 0.7
         spending = await budgets.read_spending(connection, self.limits.budgets)
-        is_follow_up = retry["origin"] == Origin.PULL
-        accounts = accounts_of(request.ghost, request.sender, unprompted=is_follow_up)
+        accounts = RULES_OF[retry["origin"]].list_accounts(request.ghost, request.sender, None)
         if spending.find_exhausted(accounts):
             return "a daily budget is used up"
         return None

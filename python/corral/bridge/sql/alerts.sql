@@ -61,3 +61,21 @@ UPDATE bridge_last_check SET down_at = $1, up_at = $2, restarted = $3;
 
 -- name: record_stop
 UPDATE bridge_last_check SET checked_at = NULL WHERE watcher = $1;
+
+-- name: former_access
+-- A row only if release 0.1 or 0.2 created the ledger, and its operator has not been told yet.
+SELECT open_by_default FROM bridge_access WHERE open_by_default OR admits_bridged;
+
+-- name: end_former_access
+UPDATE bridge_access SET open_by_default = false, admits_bridged = false
+ WHERE open_by_default OR admits_bridged
+RETURNING true;
+
+-- name: earlier_users
+-- Who has used which agent, and where. A link outlives its job, and a schedule may outlive both.
+SELECT ghost, sender, room_id FROM bridge_delegations
+ WHERE origin = 'message' AND state <> 'denied' AND intended IS DISTINCT FROM 'denied'
+UNION
+SELECT ghost, asker, room_id FROM bridge_links WHERE asker <> ''
+UNION
+SELECT ghost, owner, room_id FROM bridge_schedules WHERE owner IS NOT NULL AND state <> 'ended';

@@ -29,8 +29,9 @@ obstacles AS (
                                AND n.sender = d.sender AND (n.any_agent OR n.ghost = d.ghost)
                                AND coalesce(n.context_key, n.room_id) = failed.key)) THEN 'stopped'
         WHEN d.created_at < (SELECT restored_at FROM bridge_storage) THEN 'restored'
-        WHEN d.origin = 'pull' THEN NULL  -- no message reaches its conversation
-        WHEN strpos(failed.key, E'\n') > 0 OR later.moves THEN 'moved'
+        WHEN bridge_is_forge_work(d.origin) THEN NULL  -- a reply to it replaces none of its work
+        WHEN strpos(failed.key, E'\n') > 0 AND (d.origin = 'late' OR bridge_task_context(failed.key) IS NULL)
+          OR later.moves THEN 'moved'
         WHEN later.overtakes THEN 'overtaken'
         END AS obstacle
       FROM failed JOIN bridge_delegations AS d USING (job_id),
@@ -141,20 +142,20 @@ SELECT FROM bridge_delegations WHERE terminal_at IS NULL AND retry_at IS NOT NUL
 -- name: store
 -- Insert the job $2, with message id $3, to retry the job $1 at $4. $5: its messages.
 -- A turn that the agent started has no message, so its notice stands in. Release 0.7 kept no history.
--- The retry of a pull request's follow-up is a follow-up too.
+-- The retry of a follow-up turn or an issue task keeps its origin.
 WITH failed AS (
     UPDATE bridge_delegations AS d
        SET resolved_at = CASE state WHEN 'ambiguous' THEN statement_timestamp() END,
            resolved_by = 'the bridge', resolved_note = 'its automatic retry is job ' || $2
      WHERE job_id = $1 AND retried_by IS NULL AND reason IN ('run_failed', 'task_interrupted')
-       AND (origin IN ('message', 'pull') OR primary_event_id IS NOT NULL)
-    RETURNING d.*, nullif(bridge_conversation_key(d), room_id) AS key, origin = 'pull' AS is_pull
+       AND (origin = 'message' OR bridge_is_forge_work(origin) OR primary_event_id IS NOT NULL)
+    RETURNING d.*, nullif(bridge_conversation_key(d), room_id) AS key, bridge_is_forge_work(origin) AS is_forge_work
 )
 INSERT INTO bridge_delegations
        (job_id, a2a_message_id, event_id, room_id, moved_to, ghost, sender, thread_root, context_key,
         traceparent, plain, separate, kind, commands, retry_of, retry_events, failed_job, request_seq,
         retry_at, start_by_ms, continuations, retry_history, wait_cause, waiting_since, caused_by,
-        holds_queue, origin, origin_name, quiet, context_id, pull, pull_event, audience)
+        holds_queue, origin, origin_name, quiet, context_id, pull, pull_event, audience, issue)
 SELECT $2, $3, CASE origin WHEN 'late' THEN primary_event_id ELSE event_id END, room_id, moved_to,
        ghost, sender, thread_root, key, traceparent, plain, separate, coalesce(kind, 'request'),
        commands, coalesce(retry_of, job_id), $5, job_id, coalesce(request_seq, seq), $4, 0,
@@ -163,8 +164,8 @@ SELECT $2, $3, CASE origin WHEN 'late' THEN primary_event_id ELSE event_id END, 
                 array_fill(CASE WHEN resets_at_ms > 0 THEN 'limit' ELSE 'kill' END,
                            ARRAY[continuations + 1])),
        'automatic_retry', statement_timestamp(), caused_by, true,
-       CASE WHEN is_pull THEN origin ELSE 'message' END, CASE WHEN is_pull THEN origin_name END,
-       is_pull, CASE WHEN is_pull THEN context_id END, pull, pull_event, audience
+       CASE WHEN is_forge_work THEN origin ELSE 'message' END, CASE WHEN is_forge_work THEN origin_name END,
+       origin = 'pull', CASE WHEN is_forge_work THEN context_id END, pull, pull_event, audience, issue
   FROM failed
 ON CONFLICT DO NOTHING;
 

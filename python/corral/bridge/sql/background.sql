@@ -7,8 +7,9 @@ WITH recent AS (
     SELECT ghost, context_id, max(seq) AS seq, min(created_at) AS began_at,
            (array_agg(coalesce(context_key, room_id) ORDER BY seq))[1] AS key,
            bool_or(origin <> 'late' AND split_part(context_key, E'\n', 2) = job_id
-                   OR origin = 'pull') IS TRUE
-               AS is_isolated
+                   OR bridge_is_forge_work(origin) OR bridge_task_context(context_key) IS NOT NULL) IS TRUE
+               AS is_isolated,
+           bool_or(issue IS NOT NULL) AS is_issue_task
       FROM bridge_delegations
      WHERE coalesce(moved_to, room_id) = $1 AND context_id IS NOT NULL
        AND created_at > statement_timestamp() - interval '8 days'
@@ -17,7 +18,8 @@ WITH recent AS (
 SELECT ghost, context_id, split_part(key, E'\n', 1) AS key, is_isolated,
        EXISTS (SELECT FROM bridge_room_notices AS n
                 WHERE n.room_id = $1 AND n.ghost = recent.ghost AND n.kind = 'guest'
-                  AND n.created_at > began_at) AS had_guest
+                  AND n.created_at > began_at) AS had_guest,
+       is_issue_task
   FROM recent ORDER BY seq DESC;
 
 -- name: last_reply
@@ -39,8 +41,8 @@ SELECT ghost, event_id, posted_at, posted_at > (SELECT created_at FROM stop) AS 
 ) AS awaited ORDER BY posted_at DESC NULLS FIRST LIMIT 1;
 
 -- name: queue_stop
-INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, context_key)
-VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT DO NOTHING;
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, context_key, first_job)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8) ON CONFLICT DO NOTHING;
 
 -- name: report_silence
 -- Post the text $2 once, while the notice $1 goes on trying.

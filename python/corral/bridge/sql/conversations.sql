@@ -1,26 +1,33 @@
 -- Conversations: whom a message addresses, context resets, room upgrades and room notices.
 
--- name: open_by_default
-SELECT EXISTS (SELECT FROM bridge_access WHERE open_by_default);
-
--- name: admits_bridged
-SELECT EXISTS (SELECT FROM bridge_access WHERE admits_bridged);
-
 -- name: links
 -- $1 event ids, $2 rooms. Oldest first, then open jobs, and last those that wait for an answer.
 -- `unrecorded`: the ghost may have sent an event whose id the ledger does not have yet.
+-- A reply continues a task's conversation while the ledger knows the task, and no guest has come.
 SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2 AS asking,
        waiting_s, question_event, choices, job_id, input_generation, is_report, awaits_retry, events,
-       pull FROM (
+       pull, issue, task_key, is_issue_task FROM (
     SELECT event_id, room_id, ghost, asker, own, context_key, NULL AS request,
            false AS unrecorded, 0 AS rank, used_at, NULL::float8 AS waiting_s,
            NULL AS question_event, '{}'::text[] AS choices, '' AS job_id, 0 AS input_generation,
            false AS is_report, false AS awaits_retry, '{}'::text[] AS events,
-           (SELECT p.pull FROM bridge_pulls AS p WHERE (p.ghost, p.pull) = (l.ghost, l.pull)) AS pull
+           (SELECT p.pull FROM bridge_pulls AS p WHERE (p.ghost, p.pull) = (l.ghost, l.pull)) AS pull,
+           issue,
+           CASE WHEN bridge_task_context(context_key) IS NOT NULL THEN (
+               SELECT l.context_key
+                 FROM (SELECT accepted_at FROM bridge_issues WHERE task_id = l.issue
+                       UNION ALL
+                       SELECT l.used_at FROM bridge_pulls AS p WHERE (p.ghost, p.pull) = (l.ghost, l.pull)
+                      ) AS task (known_at)
+                WHERE NOT EXISTS (SELECT FROM bridge_room_notices AS n
+                                   WHERE (n.room_id, n.ghost, n.kind) = (l.room_id, l.ghost, 'guest')
+                                     AND n.created_at > known_at)
+                LIMIT 1) END AS task_key,
+           false AS is_issue_task
       FROM bridge_links AS l WHERE event_id = ANY ($1::text[])
     UNION ALL
     SELECT coalesce(thread_root, event_id), coalesce(moved_to, room_id), ghost, sender, false,
-           CASE origin WHEN 'pull' THEN nullif(split_part(context_key, E'\n', 1), room_id)
+           CASE WHEN bridge_is_forge_work(origin) THEN nullif(split_part(context_key, E'\n', 1), room_id)
                        ELSE context_key END, event_id,
            state = 'reply_pending' OR (placeholder AND primary_event_id IS NULL)
                OR EXISTS (SELECT FROM bridge_delegation_controls AS c
@@ -36,12 +43,13 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
            retry_at IS NOT NULL OR wait_cause IS NOT DISTINCT FROM 'behind_failure'
                OR (steering = 'sent' AND queued_behind = steers) IS TRUE,
            CASE WHEN failed_job IS NOT NULL OR state <> 'pending' THEN bridge_job_events(d) ELSE '{}' END,
-           NULL
+           pull, issue, CASE WHEN bridge_task_context(context_key) IS NOT NULL THEN context_key END,
+           issue IS NOT NULL AND origin <> 'message'
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
     UNION ALL
     SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at, NULL,
-           NULL, '{}', '', 0, false, false, '{}', NULL
+           NULL, '{}', '', 0, false, false, '{}', NULL, NULL, NULL, false
       FROM bridge_room_notices
      WHERE done_at IS NULL AND kind <> 'waiting' AND room_id = ANY ($2::text[])
 ) AS links ORDER BY rank, used_at;
@@ -85,17 +93,18 @@ SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS re
 -- The recent jobs of sender $1 in room $2, of agent $3 if that is set, for a `!retry` that replies
 -- to $4 in the thread $5. By default, the reasons $6 are retryable. The jobs of a timed retry stay
 -- recent until a day after the schedule's end. Until an automatic retry runs, the failed job stands for it.
--- The notice about the messages that did not run behind a job means that job.
+-- The notice about the messages that did not run behind a job means that job. A guest ends a task's conversation.
 WITH notices AS MATERIALIZED (
-    SELECT * FROM bridge_room_notices WHERE room_id = $2 AND (kind = 'new' OR event_id IN ($4, $5))
+    SELECT * FROM bridge_room_notices WHERE room_id = $2 AND (kind IN ('new', 'guest') OR event_id IN ($4, $5))
 )
 SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.withdrawn_by,
        -- An older bridge also took `/clear TEXT` for a command, so one that had a turn may be work.
-       -- Like a command, a pull request's follow-up hides no failed request.
-       d.is_command AND (d.kind IS NOT NULL OR d.attempts = 0) OR d.origin = 'pull' AS is_command,
+       -- Like a command, a follow-up turn or an issue task hides no failed request.
+       d.is_command AND (d.kind IS NOT NULL OR d.attempts = 0) OR bridge_is_forge_work(d.origin) AS is_command,
        cardinality(d.commands) > 0 AS has_commands, d.queued_behind IS NOT NULL AS was_dependent,
        coalesce(d.reply_pending_at, d.terminal_at) AS ended_at,
        ARRAY[d.ghost, d.room_id, d.thread_root, split_part(d.context_key, E'\n', 1),
+             bridge_task_context(d.context_key),
              (SELECT count(*)::text FROM notices AS n
                WHERE kind = 'new' AND n.ghost = d.ghost
                  AND (n.created_at < d.created_at OR n.reply_to = d.event_id))] AS conversation,
@@ -118,8 +127,10 @@ SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.
                                  WHERE unsent.queued_behind = d.job_id)
                        AS events) AS own
  WHERE d.sender = $1 AND coalesce(d.moved_to, d.room_id) = $2
-   AND (d.origin IN ('message', 'pull')
+   AND (d.origin = 'message' OR bridge_is_forge_work(d.origin)
         OR d.origin = 'late' AND d.retryable AND strpos(bridge_conversation_key(d), E'\n') = 0)
+   AND (bridge_task_context(d.context_key) IS NULL OR NOT EXISTS (
+            SELECT FROM notices AS n WHERE kind = 'guest' AND n.ghost = d.ghost AND n.created_at > d.created_at))
    AND d.ghost = coalesce($3, d.ghost) AND d.retry_at IS NULL AND d.wait_cause IS DISTINCT FROM 'behind_failure'
    AND (d.terminal_at IS NULL OR d.terminal_at > statement_timestamp() - interval '24 hours'
         OR d.job_id IN (SELECT unnest(retry_job || retry_with) FROM bridge_schedules
@@ -137,7 +148,8 @@ SELECT retry_job || retry_with FROM bridge_schedules
 -- The jobs $1 in order, each with the ids of its messages. A retry may have corrections of its own.
 -- `is_own_turn`: the request began as a turn that the agent started by itself, or as a pull
 -- request's follow-up, and has no message.
-SELECT d.job_id, d.ghost, d.retried_by, first.room_id, first.origin IN ('late', 'pull') AS is_own_turn,
+SELECT d.job_id, d.ghost, d.retried_by, first.room_id,
+       first.origin = 'late' OR bridge_is_forge_work(first.origin) AS is_own_turn,
        nullif(split_part(first.context_key, E'\n', 1), first.room_id) AS context_key,
        coalesce(d.retry_events,
                 first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
@@ -196,7 +208,8 @@ WITH timed AS (
                         WHERE job_id = ANY ($2 || $4::text[]) AND retried_by IS NOT NULL)
        AND (SELECT bool_or(state = 'active') FROM timed WHERE event_id = n.event_id) IS NOT FALSE
     RETURNING o.job_id AS claimed, coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
-              o.caused_by, o.holds_queue AS held_queue, o.origin = 'pull' AS is_pull,
+              o.caused_by, o.holds_queue AS held_queue, bridge_is_forge_work(o.origin) AS is_forge_work,
+              o.origin AS old_origin, o.issue AS old_issue,
               o.origin_name AS number, o.context_key AS old_key, o.context_id AS old_context,
               o.pull AS old_pull, o.pull_event AS old_event, o.audience AS old_audience,
               o.repeats_work OR (o.attempts > o.never_left OR o.task_id IS NOT NULL)
@@ -212,12 +225,14 @@ WITH timed AS (
     UPDATE bridge_delegations
        SET retry_of = old.first, repeats_work = old.may_have_started, retry_events = $5,
            caused_by = old.caused_by, holds_queue = holds_queue OR held_queue,
-           pull = old_pull, pull_event = old_event, audience = old_audience, quiet = quiet OR is_pull,
-           origin = CASE WHEN is_pull THEN 'pull' ELSE origin END,
-           origin_name = CASE WHEN is_pull THEN number ELSE origin_name END,
-           context_key = CASE WHEN is_pull THEN old_key ELSE context_key END,
-           context_id = CASE WHEN is_pull THEN old_context ELSE context_id END,
-           mergeable = mergeable AND NOT is_pull
+           pull = old_pull, pull_event = old_event, audience = old_audience, issue = old_issue,
+           quiet = quiet OR old_origin = 'pull',
+           origin = CASE WHEN is_forge_work THEN old_origin ELSE origin END,
+           origin_name = CASE WHEN is_forge_work THEN number ELSE origin_name END,
+           context_key = CASE WHEN is_forge_work OR bridge_task_context(old_key) IS NOT NULL
+                              THEN old_key ELSE context_key END,
+           context_id = CASE WHEN is_forge_work THEN old_context ELSE context_id END,
+           mergeable = mergeable AND NOT is_forge_work
       FROM old WHERE job_id = $1 AND claimed = $2
 )
 UPDATE bridge_delegations
@@ -251,7 +266,8 @@ SELECT unnest(event_ids) FROM bridge_appservice_transactions
  WHERE committed_at > statement_timestamp() - $2::interval;
 
 -- name: job_details
-UPDATE bridge_delegations SET attachments = $2, context_key = $3, mergeable = $4, plain = $5
+UPDATE bridge_delegations
+   SET attachments = $2, context_key = $3, mergeable = $4, plain = $5, pull = $6, issue = $7
  WHERE job_id = $1 AND terminal_at IS NULL;
 
 -- name: control_attachments

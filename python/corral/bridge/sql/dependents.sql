@@ -19,7 +19,7 @@ UPDATE bridge_delegations AS d
 SELECT d.job_id, d.ghost, d.queued_behind,
        failed.retried_by IS NOT NULL AND claimant.canceled_by IS NULL OR d.sender IS DISTINCT FROM failed.sender
            OR d.aside_to IS NOT DISTINCT FROM d.queued_behind OR is_stopped AND d.is_command
-           OR d.origin = 'pull' AS may_run,
+           OR bridge_is_forge_work(d.origin) AS may_run,
        (NOT is_stopped AND coalesce(failed.retryable, failed.reason = ANY ($2::text[]))
         AND (d.created_at < (SELECT restored_at FROM bridge_storage)) IS NOT TRUE) IS TRUE AS may_follow
   FROM bridge_delegations AS d
@@ -92,9 +92,9 @@ WITH unsent AS (
 INSERT INTO bridge_delegations
        (job_id, a2a_message_id, event_id, room_id, moved_to, ghost, sender, thread_root, context_key,
         traceparent, plain, separate, is_command, retry_of, retry_events, repeats_work, failed_job,
-        queued_behind, aside_to, aside_generation, prompt, attachments)
+        queued_behind, aside_to, aside_generation, prompt, attachments, pull, issue)
 SELECT $2, $3, event_id, room_id, moved_to, ghost, sender, thread_root, key,
        traceparent, plain, separate, is_command, coalesce(retry_of, job_id), $7, repeats_work, job_id,
-       queued_behind, aside_to, aside_generation, $5, $6
+       queued_behind, aside_to, aside_generation, $5, $6, pull, issue
   FROM unsent
 RETURNING true;

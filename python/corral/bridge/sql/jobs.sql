@@ -261,6 +261,20 @@ UPDATE bridge_delegations SET generation = generation + 1, cost = $4
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 
+-- name: task_spent
+-- The task $4 has reached the total $5; $6 `has_unpriced`. The job is charged what no other was.
+WITH known AS (
+    INSERT INTO bridge_task_costs AS t (ghost, task, has_unpriced)
+    SELECT ghost, $4, $6 FROM bridge_delegations WHERE job_id = $1
+    ON CONFLICT (ghost, task) DO UPDATE
+       SET has_unpriced = t.has_unpriced OR $6, changed_at = statement_timestamp()
+    RETURNING round(($5::float8 - t.cost)::numeric, 6)::float8 AS increase
+)
+UPDATE bridge_delegations AS d
+   SET generation = generation + 1, cost_task = $4, cost = d.cost + greatest(0, increase)
+  FROM known WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+RETURNING d.*;
+
 -- name: poll_failed
 UPDATE bridge_delegations
    SET generation = generation + 1, polls = polls + 1, failures = failures + 1, error_code = $4,
@@ -561,10 +575,11 @@ SELECT EXISTS (SELECT FROM bridge_delegations AS d JOIN bridge_delegations AS ot
                 WHERE d.job_id = $1);
 
 -- name: conversation
-SELECT c.context_id,
+-- A task's key names its context, which continues none of the chat's.
+SELECT coalesce(bridge_task_context(d.context_key), c.context_id) AS context_id,
        (SELECT l.context_id FROM bridge_lineages AS l
          WHERE l.context_key = split_part(coalesce(d.context_key, d.room_id), E'\n', 1)
-           AND l.ghost = d.ghost) AS lineage
+           AND l.ghost = d.ghost AND bridge_task_context(d.context_key) IS NULL) AS lineage
   FROM bridge_delegations AS d
   LEFT JOIN bridge_contexts AS c ON c.room_id = coalesce(d.context_key, d.room_id) AND c.ghost = d.ghost
  WHERE d.job_id = $1;

@@ -14,17 +14,18 @@ SELECT coalesce((SELECT cursor FROM bridge_late_cursors WHERE ghost = $1), 0);
 SELECT * FROM (
     SELECT coalesce(moved_to, room_id) AS room_id, thread_root, sender, plain, context_key, job_id, seq,
            (a2a_message_id = $2 OR task_id = $3) IS TRUE AS followed, bridge_first_job(d) AS first_job,
-           origin, pull, audience
+           origin, pull, audience, issue
       FROM bridge_delegations AS d
      WHERE ghost = $1 AND (a2a_message_id = $2 OR task_id = $3 OR context_id = $4)
     UNION ALL
-    SELECT NULL, NULL, NULL, false, room_id, NULL, 0, false, NULL, NULL, NULL, NULL
+    SELECT NULL, NULL, NULL, false, room_id, NULL, 0, false, NULL, NULL, NULL, NULL, NULL
       FROM bridge_contexts WHERE ghost = $1 AND context_id = $4
 ) AS candidates ORDER BY followed DESC, seq DESC LIMIT 1;
 
 -- name: set_followed
 -- The followed job's task ($3) counts as the cause, unless the agent names another.
-UPDATE bridge_delegations SET after_job = $2, caused_by = $3, pull = $4, audience = $5 WHERE job_id = $1;
+UPDATE bridge_delegations SET after_job = $2, caused_by = $3, pull = $4, audience = $5, issue = $6
+ WHERE job_id = $1;
 
 -- name: advance
 INSERT INTO bridge_late_cursors AS c (ghost, cursor) VALUES ($1, $2)

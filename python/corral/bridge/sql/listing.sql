@@ -7,7 +7,11 @@
 -- $14 blocked tasks, $15 dismissed requests
 WITH requests AS (
     SELECT seq AS position, job_id AS id, created_at, terminal_at, input_deadline_at,
-           CASE origin WHEN 'message' THEN 'matrix' ELSE origin END AS origin, origin_name,
+           CASE origin WHEN 'message' THEN 'matrix' WHEN 'label' THEN 'issue' ELSE origin END AS origin,
+           -- A reply to an issue task, and its late output, are named after it too.
+           CASE WHEN issue IS NOT NULL AND origin IN ('message', 'late')
+                THEN (SELECT 'issue ' || number FROM bridge_issues WHERE bridge_issues.task_id = d.issue)
+                ELSE origin_name END AS origin_name,
            CASE WHEN origin <> 'webhook' THEN nullif(sender, '') END AS sender,  -- not its approver
            room_id AS room, ghost AS agent, cause, nullif(sender, '') AS answerer,
            CASE
@@ -15,6 +19,7 @@ WITH requests AS (
                    WHEN reason IN ('answered', 'nothing_to_report') THEN 'answered'
                    WHEN state = 'ambiguous' OR reason IN ('task_unreachable', 'may_have_run')
                        THEN 'unknown'
+                   WHEN failure_kind IN ('task_cap', 'budget') THEN 'cancelled'
                    WHEN state <> 'denied' OR reason IN (
                        'agent_refused', 'auth_required', 'attachment_unavailable', 'undecryptable',
                        'message_too_old', 'nobody_to_ask', 'owner_without_access', 'account_taken_back',
@@ -47,7 +52,9 @@ WITH requests AS (
                                    AND older.seq < d.seq AND bridge_queues_behind(d, older)) THEN 'stuck'
                ELSE 'queued'
            END AS state,
-           coalesce(reason, error_code, CASE WHEN retry_at IS NOT NULL THEN wait_cause END, state) AS reason,
+           coalesce(CASE WHEN failure_kind IN ('task_cap', 'budget') THEN failure_kind END, reason,
+                    error_code, CASE WHEN retry_at IS NOT NULL THEN wait_cause END, state) AS reason,
+           coalesce(cost_task, caused_by, retry_of, job_id) AS paying_task,
            CASE WHEN state IN ('ambiguous', 'dead') THEN resolved_at IS NULL
                 WHEN terminal_at IS NOT NULL AND continue_at IS NOT NULL THEN false END AS unresolved,
            CASE origin WHEN 'message' THEN event_id END AS event_id, task_id
@@ -80,8 +87,12 @@ WITH requests AS (
 SELECT position, id, origin, origin_name, sender, room, agent, state, reason, attention, event_id,
        task_id, cause, answerer, floor(extract(epoch FROM created_at) * 1000)::bigint AS at_ms,
        floor(extract(epoch FROM terminal_at) * 1000)::bigint AS ended_ms,
-       floor(extract(epoch FROM input_deadline_at) * 1000)::bigint AS expires_ms
-  FROM matching WHERE position < $16 ORDER BY position DESC LIMIT $17;
+       floor(extract(epoch FROM input_deadline_at) * 1000)::bigint AS expires_ms,
+       round(total.cost::numeric, 6)::float8 AS cost, total.has_unpriced
+  FROM (SELECT * FROM matching WHERE position < $16 ORDER BY position DESC LIMIT $17) AS page
+  LEFT JOIN (SELECT ghost, task, cost, has_unpriced FROM bridge_task_costs) AS total
+    ON (total.ghost, total.task) = (agent, paying_task)
+ ORDER BY position DESC;
 
 -- name: total
 SELECT count(*) AS total FROM matching;

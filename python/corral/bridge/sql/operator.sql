@@ -15,6 +15,7 @@ SELECT job_id, event_id, state, reason, room_id, ghost, attempts, failures, erro
 -- Find jobs by any related id. A transaction id can match several: one transaction may hold several
 -- mentions, and a homeserver may reuse the id.
 -- A merged message leads to the job that has its turn, and a retried one to its latest attempt.
+-- `issue:12` leads to the latest job of that issue's tasks.
 SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
  WHERE $1 IN (job_id, a2a_message_id, task_id, primary_event_id, edit_event_id, notice_event_id)
     OR seq IN (SELECT max(seq) FROM bridge_delegations
@@ -22,6 +23,11 @@ SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
     OR $1 = ANY (part_event_ids)
     OR job_id = (SELECT job_id FROM bridge_delegations
                   WHERE origin = 'schedule' AND origin_name = $1 ORDER BY seq DESC LIMIT 1)
+    OR seq IN (SELECT max(job.seq) FROM bridge_issues AS i
+                 JOIN bridge_delegations AS job ON job.issue = i.task_id
+                WHERE 'issue:' || i.number = $1 AND job.origin IN ('issue', 'label')
+                  AND job.retry_at IS NULL
+                GROUP BY i.ghost, i.repository)
     OR transaction_id IN (SELECT id FROM bridge_appservice_transactions WHERE txn_id = $1)
     OR job_id IN (SELECT job_id FROM bridge_webhook_deliveries WHERE delivery_id = $1)
     OR EXISTS (SELECT FROM bridge_delegation_controls AS c
@@ -44,6 +50,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id
               ORDER BY seq) AS merged,
        d.origin, d.origin_name, d.canceled_by, d.faults, d.cause, d.held, t.txn_id, t.epoch,
+       (SELECT number FROM bridge_issues AS i WHERE i.task_id = d.issue) AS issue,
        d.failed_job, d.retried_by, waiting.job_id AS waiting_retry, waiting.retry_at,
        d.wait_cause, d.cancel_due_at IS NOT NULL AS owes_cancellation,
        d.lease_expires_at > statement_timestamp() AS lease_valid,

@@ -44,6 +44,14 @@ SELECT bridge_is_follow_up_stopped(d) AS is_stopped,
          ORDER BY e.retry_at IS NULL LIMIT 1) AS earlier_job
   FROM bridge_delegations AS d WHERE job_id = $1;
 
+-- name: find_waiting_message
+-- A person's message that waits behind the turn $1 in its room.
+SELECT m.job_id FROM bridge_delegations AS d
+  JOIN bridge_delegations AS m
+    ON m.terminal_at IS NULL AND m.room_id = coalesce(d.moved_to, d.room_id) AND m.seq > d.seq
+ WHERE d.job_id = $1 AND m.origin = 'message' AND m.state = 'pending' AND bridge_queues_behind(m, d)
+ LIMIT 1;
+
 -- name: drop_retry
 -- The waiting retry $1 becomes the notice $2.
 UPDATE bridge_delegations
@@ -56,15 +64,6 @@ RETURNING pg_notify('bridge_work', '');
 -- The pull request of the message $1 in room $2.
 SELECT p.ghost, p.pull, p.number, p.owner FROM bridge_links AS l JOIN bridge_pulls AS p USING (ghost, pull)
  WHERE l.event_id = $1 AND l.room_id = $2;
-
--- name: lock_turns
--- The lock keeps a worker from claiming one before the stop is committed.
-SELECT job_id, input_generation, state = 'pending' AND lease_owner IS NULL AS is_unclaimed,
-       retry_of IS NOT NULL AS is_retry
-  FROM bridge_delegations
- WHERE terminal_at IS NULL AND origin = 'pull' AND ghost = $1 AND pull = $2 AND canceled_by IS NULL
-   AND (state <> 'reply_pending' OR continue_at IS NOT NULL)
- ORDER BY seq FOR UPDATE;
 
 -- name: stop
 UPDATE bridge_pulls SET stopped_at = statement_timestamp() WHERE ghost = $1 AND pull = $2;

@@ -211,13 +211,18 @@ UPDATE bridge_schedules
 RETURNING true;
 
 -- name: of_run
-SELECT s.*, d.reason AS job_reason, d.error_code AS job_code
+-- A run that a budget has stopped counts like one that it has refused.
+SELECT s.*,
+       CASE d.failure_kind WHEN 'budget' THEN d.budget_stop ELSE d.reason END AS job_reason,
+       d.error_code AS job_code
   FROM bridge_schedules AS s JOIN bridge_delegations AS d ON d.job_id = s.open_job_id
  WHERE s.open_job_id = $1;
 
 -- name: due
 -- At most $1 schedules that are due, and at most $1 whose run has ended.
-SELECT s.*, statement_timestamp() AS now, d.reason AS job_reason, d.error_code AS job_code,
+SELECT s.*, statement_timestamp() AS now,
+       CASE d.failure_kind WHEN 'budget' THEN d.budget_stop ELSE d.reason END AS job_reason,
+       d.error_code AS job_code,
        d.job_id IS NOT NULL AND d.terminal_at IS NULL AS running
   FROM bridge_schedules AS s LEFT JOIN bridge_delegations AS d ON d.job_id = s.open_job_id
  WHERE s.schedule_id = ANY (

@@ -30,6 +30,7 @@ SELECT d.aside_to IS NOT NULL AS is_aside, d.attachments IS NOT NULL AS has_file
        turn.job_id AS turn_id, turn.is_asking, d.kind, d.commands, d.prompt,
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost)
+                  AND bridge_task_context(context_key) IS NOT DISTINCT FROM bridge_task_context(d.context_key)
                   AND seq < d.seq AND state <> 'reply_pending' AND retry_at IS NULL
                   AND wait_cause IS DISTINCT FROM 'behind_failure') AS is_queued
   FROM bridge_delegations AS d
@@ -41,7 +42,7 @@ SELECT d.aside_to IS NOT NULL AS is_aside, d.attachments IS NOT NULL AS has_file
         FROM bridge_delegations AS t
        WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost) AND seq < d.seq
          AND context_key IS NOT DISTINCT FROM d.context_key
-         AND (sender = d.sender AND origin = 'message'
+         AND (sender = d.sender AND (origin = 'message' OR bridge_is_forge_work(origin))
               OR d.kind = 'command' AND d.commands <@ $2::text[])
          AND state <> 'reply_pending' AND (state <> 'pending' OR lease_owner IS NOT NULL)
          AND NOT held AND steering IS DISTINCT FROM 'sent'
@@ -91,6 +92,7 @@ SELECT extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s
        turn.canceled_by IS NOT NULL OR turn.reason <> 'answered' AS is_stopped,
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost)
+                  AND bridge_task_context(context_key) IS NOT DISTINCT FROM bridge_task_context(d.context_key)
                   AND seq < d.seq AND state = 'pending' AND retry_at IS NULL
                   AND wait_cause IS DISTINCT FROM 'behind_failure'
                   AND kind IS DISTINCT FROM 'request') AS follows_command

@@ -41,9 +41,11 @@ UPDATE bridge_delegations AS d
 RETURNING d.*, taken.lease_owner IS NOT NULL AS recovered;
 
 -- name: same_conversation
--- With order per conversation, `claim` adds this to each comparison with an older job.
+-- With order per conversation, `claim` adds this to each comparison with an older job. A pull request's
+-- notice is in the chat's conversation, but may follow a task's reply.
 older.ghost = head.ghost
-AND bridge_context_thread(older.context_key) = bridge_context_thread(head.context_key);
+AND (bridge_context_thread(older.context_key) = bridge_context_thread(head.context_key)
+     OR older.job_id = head.after_job);
 
 -- name: disown
 -- Expire our leases on jobs that we are not running, as after a claim whose outcome is unknown.

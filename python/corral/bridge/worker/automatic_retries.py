@@ -29,15 +29,16 @@ class Retry(NamedTuple):
 
 
 async def record_facts(run: JobRun, view: ports.TaskView) -> None:
-    """Store the task of an agent's own turn, or that a request's agent has `auto_continue`."""
+    """Store the task of an agent's own turn, and whether messages must wait for a retry."""
     job = run.job
     failure = view.failure or NO_FAILURE
     if job.origin is Origin.LATE and failure.task:
         await run.lease.record_cause(failure.task)
+    if failure.kind in kinds.COST_STOPS and job.may_be_retried and not job.holds_queue:
+        await run.lease.hold_queue()  # a queued "go on" would spend the cap again
+        return
     is_request = job.has_event and job.summary.kind is not Kind.COMMAND and not job.only_shows
-    # Release 0.8 shows the setting only by the facts of some failures.
-    has_setting = view.auto_continue or failure.safe_stop_ms or failure.obstacle
-    if job.holds_queue or not (is_request and has_setting):
+    if job.holds_queue or not (is_request and view.auto_continue):
         return
     if is_allowed(run, await run.agents.card(job.ghost)):
         await run.lease.hold_queue()
@@ -83,7 +84,7 @@ async def plan_retry(
     )
     if obstacle:
         return GiveUp(obstacle)
-    earlier = job.retry_history or [cause] * job.continuations  # release 0.7 only counts
+    earlier = job.retry_history or [cause] * job.continuations  # release 0.7 stored only a count
     history = [*earlier, *events]
     due_at = retry_policy.choose_time(history, failure, age, datetime.now(UTC))
     if isinstance(due_at, GiveUp):

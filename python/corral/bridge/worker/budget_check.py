@@ -1,18 +1,18 @@
 """Check a job's budgets again when it leaves the queue."""
 
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Collection, Sequence
 
 from corral.bridge import crashpoints
-from corral.bridge.budgets import Account, Scope
+from corral.bridge.budgets import START_MEASURES, Account, Scope
 from corral.bridge.connection import Connection
-from corral.bridge.domain import BUDGET_REASON_OF, Origin, State
+from corral.bridge.domain import BUDGET_REASON_OF, Origin, Reason, State
 from corral.bridge.ledger import budgets
+from corral.bridge.ledger.issue_runs import BUDGET
+from corral.bridge.ledger.jobs import Change
 from corral.bridge.webhooks.store import allow_rerun
+from corral.bridge.worker import issue_tasks
 from corral.bridge.worker.context import JobRun
 from corral.core.crashpoints import crashpoint
-
-MEASURES: Final = ("run_time_s", "cost")  # admission has reserved the job's run
 
 
 async def find_exhausted(
@@ -25,21 +25,39 @@ async def find_exhausted(
     return spending.find_exhausted(accounts, measures)
 
 
+async def commit_refusal(run: JobRun, reason: Reason, together: Sequence[Change] = ()) -> None:
+    """End a job that has left the queue, but has not started. An issue task waits again."""
+    job = run.job
+    if job.starts_issue:
+        await issue_tasks.commit_obstacle(run, BUDGET, together)
+        return
+    if job.origin is Origin.WEBHOOK:
+        hook = job.origin_name or ""
+        await run.lease.read_with(lambda connection: allow_rerun(connection, hook, job.job_id))
+    await run.commit_result(reason, together=together)
+
+
 async def deny_over_budget(run: JobRun) -> bool:
     """End the job if earlier ones have used up one of its budgets, and return whether they have."""
     job = run.job
     limits = run.policy.limits.budgets
     accounts = job.rules.list_accounts(job.ghost, job.sender, job.origin_name)
-    if job.state is not State.PENDING or job.origin is Origin.PULL:  # that becomes a notice
+    if job.origin is Origin.PULL:  # that becomes a notice
         return False
-    scope = await find_exhausted(run, accounts, MEASURES)
+    scope = await find_exhausted(run, accounts, START_MEASURES)
     if scope is None:
         return False
+    # If it is not pending, its agent was full or offline at an earlier attempt.
+    if job.starts_issue or job.state is not State.PENDING:
+        await commit_refusal(run, BUDGET_REASON_OF[scope])
+        return True
     source = job.sender if job.has_event else f"{job.origin}:{job.origin_name}"
     denial = budgets.Denial(job.job_id, BUDGET_REASON_OF[scope], job.room_id, job.ghost, source)
 
     async def record(connection: Connection) -> None:
-        await budgets.limit_notices(connection, [denial], limits, unprompted=not job.has_event)
+        await budgets.limit_notices(
+            connection, [denial], limits, unprompted=not job.rules.is_prompted
+        )
         if job.origin is Origin.WEBHOOK:
             await allow_rerun(connection, job.origin_name or "", job.job_id)
 

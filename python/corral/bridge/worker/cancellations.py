@@ -50,7 +50,7 @@ async def cancel_abandoned(run: JobRun) -> None:
                 view = await _wait_until_stopped(run, view)
                 pushes = (view.failure or NO_FAILURE).pushes
                 actions = join_paragraphs(storable(view.actions), pushes) or None
-            await run.lease.record_cost(view.cost)
+            await run.lease.record_cost(view)
         await run.lease.record_cancellation(is_owed=False, is_sent=True, actions=actions)
 
 

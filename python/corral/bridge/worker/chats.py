@@ -5,14 +5,13 @@ import contextlib
 from dataclasses import replace
 from typing import Final
 
-from corral.bridge.context_keys import ContextKey
+from corral.bridge.context_keys import ContextKey, find_task
 from corral.bridge.ledger.jobs import Job
-from corral.bridge.matrix.chats import describe_room
+from corral.bridge.matrix.chats import describe_room, identify_place
 from corral.bridge.matrix.directory import Room
 from corral.bridge.origins import Origin
 from corral.bridge.worker.homeserver import Homeserver
 from corral.core.chat.grammar import Kind
-from corral.core.ids import hex_id
 from corral.core.wire.chats import Chat
 
 LOOKUP_TIMEOUT_S: Final = 3.0
@@ -26,7 +25,7 @@ async def describe_chat(job: Job, homeserver: Homeserver, lineage: str = "") -> 
     if is_isolated and job.origin is Origin.WEBHOOK:
         return Chat(unprompted=True, one_off=True, webhook=job.origin_name or "")
     chat = Chat()
-    place = hex_id("corral.bridge.place/1", job.ghost, str(key._replace(branch="")))
+    place = identify_place(job.ghost, str(key))
     # A webhook's text is not its approver's.
     group = job.has_event or job.rules.acts_for_owner
     admin = False
@@ -46,4 +45,6 @@ async def describe_chat(job: Job, homeserver: Homeserver, lineage: str = "") -> 
     chat = replace(chat, retry=job.repeats_work, start_by_ms=job.start_by_ms or 0)
     if job.origin is Origin.PULL:
         return replace(chat, one_off=True, pull=job.pull or "", pull_event=job.pull_event or "")
+    if find_task(job.context_key):  # a reply gives the conversation none of a chat's rights
+        chat = replace(chat, one_off=True)
     return replace(chat, place=place, group=group, admin=admin, lineage=lineage)

@@ -9,13 +9,13 @@ from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.a2a import content
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Reason, State, storable
-from corral.bridge.ledger import background, restores
+from corral.bridge.ledger import background, issues, restores
 from corral.bridge.ledger.jobs import Change, Job
 from corral.bridge.ledger.lease import LeasedJob, Write
 from corral.bridge.ledger.schedules.runs import read_time_zone
@@ -25,11 +25,11 @@ from corral.bridge.worker.homeserver import Homeserver
 from corral.core.chat.commands import MODE, AgentKind
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.chats import Chat
+from corral.core.wire.issues import Assignment
 
 AVAILABLE_S: Final = 60.0  # a peer counts as available for this long after a response
 AUTH_FAILURE_TTL_S: Final = 60.0  # an auth failure expires this long after its backoff ends
 IN_PROCESS_DELAY_MAX_S: Final = 5.0  # a longer delay releases the lease
-_SEND_ONLY: Final = cast(Homeserver, None)  # replaced at construction
 
 
 class Released(Exception):
@@ -130,19 +130,16 @@ class JobRun:
     policy: Policy
     pauses: AuthBackoff
     rng: random.Random
+    homeserver: Homeserver
     files: tuple[ports.Artifact, ...] = ()  # attachments of the message being sent
-    homeserver: Homeserver = _SEND_ONLY
     rejected_by_agent: bool = False  # the agent has refused our credentials during this lease
     # The transaction ids that were sent. None if an earlier lease may have sent any.
     sent_txn_ids: set[str] | None = None
     schedule_context: Mapping[str, object] | None = None  # of the message being sent
     chat: Chat | None = None  # likewise
+    issue: issues.IssueTask | None = None  # in whose conversation that is
     refused_file: str = ""  # the name of an attachment that could not be loaded
     has_slot: bool = True  # False: it must not start new work; see worker/slots.py
-
-    def __post_init__(self) -> None:
-        if self.homeserver is _SEND_ONLY:
-            self.homeserver = Homeserver.send_only(self.rooms)
 
     @property
     def lease(self) -> LeasedJob:
@@ -222,8 +219,8 @@ class JobRun:
         """Read the asker's time zone, schedules and chat, if the agent's card asks for them."""
         if card.chat:
             self.chat = await describe_chat(self.job, self.homeserver, lineage)
-            if card.has_background_work:
-                self.chat = replace(self.chat, task=self.job.first_job)
+            self.chat = self._add_spending(self.chat)
+            self.chat = await self._add_issue(self.chat)
             if self.job.retry_of and MODE in self.job.summary.commands:
                 self.chat = replace(self.chat, mode_changed=await self.lease.is_mode_changed())
             if card.agent_kind is AgentKind.CHAT:
@@ -231,6 +228,38 @@ class JobRun:
         if card.schedule_context:
             read = functools.partial(read_context, self.job, await self.read_schedule_limits())
             self.schedule_context = await self.lease.read_with(read)
+
+    async def _add_issue(self, chat: Chat) -> Chat:
+        """Name the issue whose conversation this is. The runner derives its limits from that."""
+        job = self.job
+        if task_id := job.issue:
+            self.issue = await self.lease.read_with(lambda rows: issues.read_task(rows, task_id))
+        task = self.issue
+        if task is None:
+            return chat
+        assignment = Assignment(
+            project=task.project,
+            repository=task.repository,
+            number=task.number,
+            digest=task.digest,
+            by_label=task.by_label,
+            starts=job.starts_issue,
+            continues=task.continues,
+        )
+        unprompted = not job.rules.is_prompted
+        return replace(chat, issue=assignment, unprompted=unprompted, one_off=False, lineage="")
+
+    def _add_spending(self, chat: Chat) -> Chat:
+        """Name the task that pays, a person's retry of it, and whether a budget limits its cost."""
+        job = self.job
+        budgets = self.policy.limits.budgets
+        accounts = job.rules.list_accounts(job.ghost, job.sender, job.origin_name)
+        return replace(
+            chat,
+            task=job.first_job,
+            grant=job.job_id if job.retry_of and not job.failed_job else "",
+            has_budget=any(budgets.get(account).cost is not None for account in accounts),
+        )
 
     async def _read_time_zone(self, chat: Chat) -> str:
         """Return the zone of the chat agent's date. A group has one, to keep the prompt's cache."""

@@ -14,9 +14,10 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import crashpoints, periodic, ports
+from corral.bridge.budgets import Scope
 from corral.bridge.domain import LIMITED_MAX_S
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import budgets
+from corral.bridge.ledger import budgets, costs
 from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
 from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.ledger.metrics import JobMetrics
@@ -61,7 +62,7 @@ class Clients:
     agents: ports.Agents
     rooms: ports.Rooms
     contents: ports.Contents
-    homeserver: Homeserver | None = None
+    homeserver: Homeserver
 
 
 class Coordinator:
@@ -85,10 +86,9 @@ class Coordinator:
         self._ledger = ledger
         self._counts = counts
         self._clients = sides
-        self._homeserver = sides.homeserver or Homeserver.send_only(sides.rooms)
         self._policy = policy
         self._denials = DenialNotices(
-            ledger, sides.rooms, sides.contents, self._homeserver, policy, self.pauses
+            ledger, sides.rooms, sides.contents, sides.homeserver, policy, self.pauses
         )
         self._cancellations = OwedCancellations(ledger, sides.agents, policy)
         self._claim_sql = SQL["claim"]
@@ -123,6 +123,7 @@ class Coordinator:
                 self._correct_clock_jump,
                 self._post_notices,
                 self._send_cancellations,
+                self._enforce_budgets,
             ):
                 group.create_task(periodic.repeat(check, self._interval_s, pace=pace))
             group.create_task(periodic.repeat(self._purge_expired, PURGE_EVERY_S))
@@ -249,7 +250,7 @@ class Coordinator:
             policy=self._policy,
             pauses=self.pauses,
             rng=self._rng,
-            homeserver=self._homeserver,
+            homeserver=clients.homeserver,
             has_slot=has_slot,
             sent_txn_ids=set() if lease.job.generation == FIRST_LEASE else None,
         )
@@ -330,7 +331,7 @@ class Coordinator:
             _log.warning("the database's clock went back", jobs=len(moved))
             self._woken.set()
 
-    # ---- denial notices, owed cancellations and retention
+    # ---- denial notices, owed cancellations, budgets and retention
 
     async def _post_notices(self) -> None:
         if not self._draining:
@@ -340,6 +341,12 @@ class Coordinator:
         if not self._draining:
             await self._cancellations.send_due()
 
+    async def _enforce_budgets(self) -> None:
+        limits = self._policy.limits.budgets
+        if limits.limit(*Scope):
+            async with self._ledger.connection() as connection:
+                await costs.enforce_budgets(connection, limits)
+
     async def _purge_expired(self) -> None:
         for name in ("purge_jobs", "purge_transactions"):
             purged = PURGE_BATCH
@@ -347,4 +354,5 @@ class Coordinator:
                 purged = len(await self._ledger.fetch(SQL[name], self._retention, PURGE_BATCH))
         await self._ledger.execute(SQL["purge_markers"])
         await self._ledger.execute(budgets.SQL["purge"])
+        await self._ledger.execute(costs.SQL["purge"])
         await self._ledger.execute(WEBHOOK_SQL["purge"], self._retention)

@@ -4,6 +4,7 @@ from datetime import timedelta
 from typing import Final, NoReturn
 
 from corral.bridge import crashpoints
+from corral.bridge.budgets import START_MEASURES
 from corral.bridge.chat import pull_texts
 from corral.bridge.domain import Origin, Reason, State
 from corral.bridge.ledger.lease import conversion_to_notice
@@ -42,15 +43,26 @@ async def settle_unsent(run: JobRun) -> bool:
     if is_stopped:
         await _become_notice(run, pull_texts.STOPPED)
         return True
-    if earlier_job and job.state is State.PENDING:
-        await run.lease.defer(behind=earlier_job)
+    if job.state is State.PENDING and (ahead := earlier_job or await _find_waiting_message(run)):
+        await run.lease.defer(behind=ahead)
         crashpoint(crashpoints.PULL_DEFERRED)
         raise Released
     accounts = job.rules.list_accounts(job.ghost, job.sender, job.origin_name)
-    if await budget_check.find_exhausted(run, accounts, budget_check.MEASURES):
+    if await budget_check.find_exhausted(run, accounts, START_MEASURES):
         await _become_notice(run, pull_texts.OVER_BUDGET)
         return True
     return False
+
+
+async def _find_waiting_message(run: JobRun) -> str | None:
+    """In a room's one queue, a new turn lets people's messages go first. It returns to the end."""
+    job = run.job
+    if run.policy.order_per_conversation or job.retry_of:
+        return None
+    job_id: str | None = await run.lease.read_with(
+        lambda connection: connection.fetchval(SQL["find_waiting_message"], job.job_id)
+    )
+    return job_id
 
 
 async def _become_notice(run: JobRun, why: str) -> None:

@@ -2,12 +2,11 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, cast
 
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.activity import Activity
-from corral.bridge.matrix.directory import MAX_AGE_S, Room, RoomDirectory
-from corral.bridge.ports import Forbidden, Rooms
+from corral.bridge.matrix.directory import MAX_AGE_S, RoomDirectory
 
 if TYPE_CHECKING:  # mautrix is slow to import
     from corral.bridge.account.session import Account
@@ -41,41 +40,3 @@ class Homeserver:
         """Return a code if another deployment has, or may have, the agent's account."""
         account = self.find_account(ghost)
         return await account.check_ownership() if account else None
-
-    @classmethod
-    def send_only(cls, rooms: Rooms) -> Self:
-        """For a program that gives the worker only a `Rooms`: every room's state is unknown."""
-        client: Any = _SendOnly(rooms)
-        rules = RoomRules(message_age_max_s=0, attachment_max_bytes=0, encryption=True)
-        return cls(client, cast(RoomDirectory, client), Activity(client), rules, lambda: False)
-
-
-@dataclass(frozen=True, slots=True)
-class _SendOnly:
-    """Both client and directory. It refuses every request that `Rooms` does not have."""
-
-    rooms: Rooms
-
-    async def get(self, *_: object) -> Room:
-        return Room(known=False)
-
-    async def time_zone(self, *_: object) -> None:
-        return None
-
-    def invalidate(self, _room_id: str) -> None:
-        pass
-
-    async def send(self, *event: Any) -> object:
-        return await self.rooms.send(*event)
-
-    async def find(self, *search: Any) -> object:
-        return await self.rooms.find(*search[:3])
-
-    async def upload(self, *file: Any) -> object:
-        return await self.rooms.upload(*file[:4])
-
-    def __getattr__(self, _name: str) -> object:
-        async def refuse(*_: object) -> Forbidden:
-            return Forbidden("m_unrecognized")
-
-        return refuse

@@ -7,11 +7,13 @@ from typing import Final
 from corral.bridge import crashpoints, periodic, ports
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import background, late
+from corral.bridge.ledger import background, label_events, late
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.label_events import OwnersChat
 from corral.bridge.ledger.late import SQL, Result
 from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.worker.label_owners import LabelOwners
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
@@ -34,12 +36,14 @@ class LateWatcher:
         limits: Limits,
         refusal: AccessCheck,
         counts: JobMetrics,
+        label_owners: LabelOwners,
     ) -> None:
         self._ledger = ledger
         self._agents = agents
         self._limits = limits
         self._refusal = refusal
         self._counts = counts
+        self._label_owners = label_owners
         # Idle agents' long polls end together, and each would keep a connection of the pool open.
         self._reading_cursor = asyncio.Lock()
 
@@ -109,7 +113,15 @@ class LateWatcher:
             return tasks.code
         for task in tasks:
             crashpoint(crashpoints.LATE_LISTED)
-            result = await late.admit_task(self._ledger, ghost, task, self._limits, self._refusal)
+            if event := task.label_event:
+                chat = await self._label_owners.find_chat(ghost, event)
+                if not isinstance(chat, OwnersChat | str):
+                    return "homeserver_unavailable"
+                result = await label_events.admit_event(self._ledger, ghost, task, event, chat)
+            else:
+                result = await late.admit_task(
+                    self._ledger, ghost, task, self._limits, self._refusal
+                )
             self._counts.count_late(result)
             if result is Result.DEFERRED:
                 return "queue_full"

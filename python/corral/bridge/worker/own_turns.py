@@ -10,12 +10,15 @@ from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import background
 from corral.bridge.worker.budget_check import find_exhausted
 from corral.bridge.worker.context import JobRun
+from corral.core.failures.kinds import Kind
 
 
 async def enforce_limits(run: JobRun) -> None:
     """Call it before the job ends. By then the ledger has the cost that the agent reported."""
     job = run.job
     if job.origin is not Origin.LATE or job.is_pull_notice:
+        return
+    if job.failure_kind == Kind.BUDGET:  # it reports such an end
         return
     card = await run.agents.card(job.ghost)
     if isinstance(card, ports.Card) and not card.has_background_work:
@@ -26,7 +29,7 @@ async def enforce_limits(run: JobRun) -> None:
     elif await _is_over_budget(run):
         kind = NoticeKind.OVER_BUDGET
         key = remove_branch(job.context_key or job.room_id)
-        owner = owner._replace(thread_root=job.thread_root, context_key=key)
+        owner = owner._replace(thread_root=job.thread_root, context_key=key, task=job.first_job)
     else:
         return
     await run.lease.read_with(partial(background.queue_stop, kind, job.job_id, owner))

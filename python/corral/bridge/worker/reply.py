@@ -3,11 +3,12 @@
 import contextlib
 import dataclasses
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from functools import partial
 
 from corral.bridge import crashpoints
 from corral.bridge.chat.retry_policy import is_same_outage
-from corral.bridge.domain import RETRYABLE, Origin, Reason, State
+from corral.bridge.domain import BUDGET_REASONS, RETRYABLE, Origin, Reason, State
 from corral.bridge.ids import Stage
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.ledger.schedules import runs
@@ -22,6 +23,7 @@ from corral.bridge.matrix.messages import (
     describe_file_limit,
 )
 from corral.bridge.matrix.render_budget import run_renderer
+from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
 from corral.bridge.ports import Artifact, Content, Place, Reader
 from corral.bridge.worker import (
     automatic_retries,
@@ -159,6 +161,8 @@ async def _post_further_parts(
 
 def _needs_nobody(job: Job) -> bool:
     """Whether the result notifies nobody: a wait, or news that asks for no action."""
+    if job.issue and job.origin in (*ISSUE_ORIGINS, Origin.LATE):  # the summary notifies
+        return True
     return job.continue_at is not None or (job.is_pull_notice and not job.rings)
 
 
@@ -231,7 +235,7 @@ def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
         return join_paragraphs(job.result, note)
     if reason in {Reason.TASK_INTERRUPTED, Reason.TASK_TIMEOUT} and job.result:
         notice = NOTICES[reason].removesuffix(HOW_TO_RETRY).rstrip()
-        has_request = job.has_event or job.origin is Origin.PULL
+        has_request = job.has_event or job.origin in FORGE_ORIGINS
         offer = HOW_TO_RETRY if has_request and not job.held else ""
         return join_paragraphs(notice, job.result, note, offer)
     if job.held and reason in RETRYABLE:
@@ -280,6 +284,8 @@ def _address_result(run: JobRun, reason: Reason) -> Place:
         note = f"{PURPOSE} {job.excerpt}"
     if reason is Reason.TASK_CANCELED and job.result:
         note = f"{job.result} {note}".strip()
+    if reason in BUDGET_REASONS:
+        note = f"{run.policy.limits.budgets.describe_reset(datetime.now(UTC))} {note}".strip()
     if owed := cancellations.describe_cancellation(job):
         note = f"{owed} {note}".strip()
     return dataclasses.replace(where, notify=notify, note=note)

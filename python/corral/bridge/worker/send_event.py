@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Any, Final, NamedTuple, TypeVar
 
 from corral.bridge import domain, ids, ports
+from corral.bridge.context_keys import find_task
 from corral.bridge.domain import Reason
 from corral.bridge.ids import Stage
 from corral.bridge.ledger import audit
@@ -52,6 +53,8 @@ def reply_place(run: JobRun) -> ports.Place:
     place = messages.locate_job(
         job.room_id, job.event_id, job.thread_root, job.origin, job.origin_name
     )
+    if task := find_task(job.context_key):
+        place = dataclasses.replace(place, header="" if job.is_pull_notice else task.header)
     return dataclasses.replace(place, canceled_by=job.canceled_by)
 
 
@@ -301,7 +304,7 @@ async def prepare_artifact(
     uploaded: ports.Uploaded | str = await retry_request(run, try_upload)
     if isinstance(uploaded, str):
         _log.warning("upload refused", job_id=job.job_id, code=uploaded)
-        where = dataclasses.replace(where, notify=job.sender or None)
+        where = dataclasses.replace(where, notify=job.sender or None, header="")  # the reply has it
         name = " ".join((artifact.name or artifact.artifact_id).replace("`", "'").split())
         text = FILE_MISSING.format(name=name[: messages.NAME_MAX_CHARS], code=uploaded.upper())
         notice = run.contents.answer(where, text, failed=False, our_id=txn_id)[0]

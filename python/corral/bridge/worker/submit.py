@@ -25,10 +25,11 @@ from corral.bridge.worker import (
     automatic_retries,
     blocking,
     budget_check,
+    budget_stops,
     cancellations,
     follow_ups,
+    issue_tasks,
     merge,
-    old_gateways,
     preflight,
     repeats,
     steering,
@@ -39,13 +40,16 @@ from corral.bridge.worker.timeouts import choose_timeouts, read_timeouts
 from corral.bridge.worker.usage_limits import explain_reset
 from corral.core.crashpoints import crashpoint
 from corral.core.diagnosis import health
+from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs, without_control
 from corral.core.wire import a2a
+from corral.core.wire.status_facts import Failure
 from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
 CANCEL_TIMEOUT_S: Final = 5.0  # of the search for a cancelled call's task
 CAUSE_MAX_CHARS: Final = 300
 DECLINED: Final = "The agent declined this request."
+GATEWAY_OUTDATED: Final = "Nothing was run: the agent's machine needs Corral 0.10 or newer."
 _CONTEXT_REFUSALS: Final = frozenset(
     {INVALID_PARAMS_CODE, "a2a_rpc_invalid_request", "a2a_rpc_unsupported_operation"}
 )
@@ -135,11 +139,13 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     card = await _fetch_card(run, waited_s)
     if card is None:
         return
-    if refusal := old_gateways.find_refusal(job.summary, card):
-        await run.commit_result(Reason.TASK_REJECTED, text=refusal)
+    if card.is_outdated_gateway:
+        await _report_outdated_gateway(run)
         return
     if job.start_by_ms and not automatic_retries.is_allowed(run, card):
         await run.commit_result(Reason.TASK_REJECTED, text=automatic_retries.FORBIDDEN)
+        return
+    if not await issue_tasks.clear_for_sending(run, card):
         return
     await merge.merge_waiting(run)
     known_id, lineage = await run.lease.read_conversation()
@@ -160,6 +166,15 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
         response = await _send_message(run, card)
     crashpoint(crashpoints.CALLED)
     await _record_response(run, response)
+
+
+async def _report_outdated_gateway(run: JobRun) -> None:
+    """End the job unsent, so that `!retry` can send it after the gateway's upgrade."""
+    changes = [
+        failure_facts(Failure(nothing_ran=True)),
+        failure_details(GATEWAY_OUTDATED, retryable=True, is_early=True),
+    ]
+    await run.commit_result(Reason.RUN_FAILED, text=GATEWAY_OUTDATED, together=changes)
 
 
 async def _fetch_card(run: JobRun, waited_s: float) -> ports.Card | None:
@@ -189,7 +204,7 @@ async def _fetch_card(run: JobRun, waited_s: float) -> ports.Card | None:
 async def _send_message(run: JobRun, card: ports.Card) -> ports.SendResult:
     audit.log_call(run.job, "message", run.job.message_id)
     submission = run.build_submission(
-        run.job.message_id, repeats.choose_prompt(run.job, card, run.chat), None
+        run.job.message_id, repeats.choose_prompt(run.job, card, run.issue), None
     )
     return await blocking.call_agent(run, submission)
 
@@ -267,7 +282,8 @@ async def abandon_task(
 async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> None:
     """Commit the task's question, with `note` appended, and wait for input."""
     await automatic_retries.record_facts(run, view)
-    await run.lease.record_cost(view.cost)
+    await run.lease.record_cost(view)
+    await issue_tasks.record_pull(run, view)
     controls = await run.lease.read_controls()
     # The answer needs a slot too.
     fits = domain.control_fits(ControlKind.QUESTION, len(controls) + 1, run.policy.limits)
@@ -302,10 +318,15 @@ async def finish_if_done(
 ) -> bool:
     """Commit the result if the task has ended, and return whether it has."""
     await automatic_retries.record_facts(run, view)
+    await run.lease.record_cost(view)
+    if await issue_tasks.record_result(run, view, together):
+        return True
     reason = END_REASONS.get(view.state)
     if reason is None:
         return False
-    await run.lease.record_cost(view.cost)
+    if reason is Reason.TASK_CANCELED and run.job.budget_stop and not run.job.canceled_by:
+        await budget_stops.commit_stop(run, view, together)
+        return True
     text = ""
     files: Sequence[ports.Artifact] = ()
     requests: Sequence[object] = ()
@@ -366,8 +387,9 @@ async def _describe_failure(
 def _explain_failure(view: ports.TaskView) -> Change:
     """Only a notice's first line is the server's own. The agent's text so far may follow it."""
     has_failed = view.notice in {*health.FAILED_OUTCOMES, NOT_STARTED_OUTCOME, a2a.UNHEARD_OUTCOME}
+    is_capped = content.read_failure(view).kind == Kind.TASK_CAP  # no fault of the agent's
     cause = None
-    if has_failed or view.notice in health.UNUSABLE_OUTCOMES:
+    if not is_capped and (has_failed or view.notice in health.UNUSABLE_OUTCOMES):
         first_line, _, _ = view.text.strip().partition("\n")
         cause = without_control(first_line[:CAUSE_MAX_CHARS]) or view.notice
     return failure_details(
@@ -378,7 +400,7 @@ def _explain_failure(view: ports.TaskView) -> Change:
 def _did_no_work(view: ports.TaskView) -> bool:
     """Whether nothing ran, or the model failed before any tool call. A crash proves neither."""
     failure = content.read_failure(view)
-    if failure.actions or failure.made_progress or not view.notice:
+    if failure.actions or failure.made_progress or not view.notice or failure.kind == Kind.TASK_CAP:
         return False
     return view.notice == "agent_error" or failure.nothing_ran or bool(failure.resets_at_ms)
 

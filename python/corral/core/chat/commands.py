@@ -186,7 +186,7 @@ USAGE: Final = Command(
     is_instant=True,
     is_for_any_sender=True,
     group=Group.SETTINGS,
-    help="show the tokens used",
+    help="show the tokens used, and the cost",
 )
 # Some agents clear by themselves, but `session/load` then brings the conversation back.
 CLEAR: Final = Command(
@@ -236,6 +236,20 @@ DIFF: Final = Command(
     is_for_any_sender=True,
     group=Group.WORK,
     help="show the changes",
+)
+ISSUE: Final = Command(
+    spellings=("!issue",),
+    follows=Follows.TEXT,
+    agents=_ACP,
+    group=Group.WORK,
+    usage="`!issue 12 15`",
+    help="turn each issue into a pull request",
+)
+ISSUES: Final = Command(
+    spellings=("!issues",),
+    agents=_ACP,
+    group=Group.WORK,
+    help="list the issue tasks",
 )
 PULLS: Final = Command(
     spellings=("!pulls",),

@@ -7,7 +7,7 @@ import re
 import unicodedata
 from typing import Final
 
-from corral.core.chat.commands import BY_SPELLING, HANDOFF, HELP, SCHEDULE, Command, Follows
+from corral.core.chat.commands import BY_SPELLING, HANDOFF, HELP, ISSUE, SCHEDULE, Command, Follows
 from corral.core.chat.grammar import Parsed, parse_message
 
 SIMILARITY_MIN: Final = 0.75
@@ -26,9 +26,10 @@ def correct_spelling(text: str) -> str:
     name, rest = typed
     if name not in BY_SPELLING:
         return text
-    # The full stop of a schedule's text, or of what `/compact` should keep, is the person's own.
+    # The full stop of a schedule's or an issue's text, or of `/compact`'s, is the person's own.
     command = BY_SPELLING[name]
-    has_prose = command is SCHEDULE or (name.startswith("/") and command.follows is Follows.TEXT)
+    is_agents_text = name.startswith("/") and command.follows is Follows.TEXT
+    has_prose = command in (SCHEDULE, ISSUE) or is_agents_text
     keeps_full_stop = has_prose and len(rest) > 1
     if not keeps_full_stop:
         rest = _remove_full_stop(rest)

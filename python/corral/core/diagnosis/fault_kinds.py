@@ -32,7 +32,7 @@ CODES: Final[Mapping[Kind, str]] = {
         password_wrong terms_not_accepted token_expired token_of_other_user token_unknown
         login_refused token_without_device
         account_in_use account_restored_elsewhere account_taken_over
-        forge_token_refused forge_writers_unknown
+        forge_polls_failing forge_token_refused forge_writers_unknown pull_record_unreadable
         api_key_exposed certificate_expiring certificate_invalid restart_loop unit_failed
         units_unchecked *_fault
     """,
@@ -89,7 +89,7 @@ CODES: Final[Mapping[Kind, str]] = {
         agent_unhealthy agent_unreachable card_extension_required card_invalid card_no_interface
         card_other_server card_version_mismatch commit_failed database_unusable deliveries_wait
         tasks_full egress_failing ghost_may_not_speak ghost_not_in_room command_unusable
-        session_unavailable a2a_*
+        session_unavailable gateway_outdated a2a_*
     """,
     Kind(
         reason="Its sender is told, and may have caused it. A lasting cause has its own alert.",
@@ -104,7 +104,7 @@ CODES: Final[Mapping[Kind, str]] = {
         instead=("requests_stuck",),
     ): """
         tamq_messages tamq_registry tamq_send tamq_service tamq_sessions tamq_socket tamq_waiting
-        codex_daemon
+        tamq_approvals codex_daemon
     """,
     Kind(
         reason="The running service keeps what it has loaded. A failed start is reported.",
@@ -117,7 +117,7 @@ CODES: Final[Mapping[Kind, str]] = {
         reason="It follows from the set-up, and does not begin by itself. Run the doctor after "
         "a change."
     ): """
-        access_open account_shared agent_shared anonymous_access aof_off bridged_users_admitted
+        account_shared agent_shared anonymous_access aof_off
         card_not_idempotent card_timeout_mismatch card_version_unlike_setting chat_not_opened
         adapter_outdated node_outdated retry_unsupported sandbox_hides sandbox_shows_socket
         mode_evades_denial mode_unattended mode_unconfined model_key_missing
@@ -125,9 +125,11 @@ CODES: Final[Mapping[Kind, str]] = {
         command_needs_shell device_unsigned eviction_on file_exposed not_serving_here
         redis_too_old replicas_unconfirmed secret_readable sender_not_registered
         timeout_mismatch token_in_the_clear url_invalid user_id_case base_outside_fork
+        reply_rule_wide task_cost_unlimited
     """,
     Kind(reason="It happens in normal use, and work goes on."): """
         clock_jumped egress_denied queue_nearly_full tasks_nearly_full unit_restarting
+        model_price_unknown
     """,
     Kind(reason="This host may see names differently from a phone, so it proves no fault."): """
         delegation_failing name_unresolved

@@ -61,10 +61,6 @@ class Finding:
             return Severity.WARNING
         return Severity.NOTE if is_healthy([self]) else Severity.ERROR
 
-    @property
-    def fix(self) -> str:
-        return self.hint
-
     def as_dict(self) -> dict[str, Any]:
         return {
             "check": self.check,
@@ -85,11 +81,6 @@ def fault(check: str, code: str, text: str, hint: str) -> Finding:
 
 def warning(check: str, code: str, text: str, hint: str) -> Finding:
     return Finding(check, Level.WARNING, code, text, hint)
-
-
-def failed(check: str, text: str, hint: str) -> Finding:
-    """Return a fault that has no code of its own."""
-    return fault(check, "failed", text, hint)
 
 
 def unknown(check: str, reason: str, hint: str, *, verb: str = "checked") -> Finding:

@@ -54,10 +54,12 @@ class Row(TypedDict):
     ended_ms: int | None
     expires_ms: int | None  # of an open question
     origin: str
-    origin_name: NotRequired[str | None]  # of a schedule or webhook
+    origin_name: NotRequired[str | None]  # of a schedule or webhook, or an issue's number
     room_name: NotRequired[str | None]
     cause: NotRequired[str | None]  # of a failure, in a service's own words
     answerer: NotRequired[str | None]  # of an open question, if that is not the sender
+    cost: NotRequired[float | None]  # of its whole task so far; None: nothing was reported
+    has_unpriced: NotRequired[bool | None]  # that leaves out calls whose price is unknown
     sender: str | None
     room: str | None
     agent: str

@@ -22,6 +22,13 @@ NOT_IN_PLAN: Final = (
     r"|plan does(n.t| not) (yet )?(include|support)|requires an? .{1,20} (plan|subscription)"
     r"|does(n.t| not) have access to (this |the )?model"
 )
+# A rate limit can advertise a better plan too, but then offers more of something or names a wait.
+_NEEDS_OTHER_PLAN: Final = (
+    r"^(?!.*(higher|more|increased|unlimited) (\w+ ){0,2}(limit|quota|usage|request|token))"
+    r"(?!.*(try again|retry) (in|after) \d)"
+    r".*((available|included|exclusive|restricted|reserved)( only)? (for|in|on|to|with) "
+    r"[^.]{0,50}\b(plans?\b|tiers?\b|subscri)|upgrade[^.]{0,40} to (use|access|unlock))"
+)
 _OTHER_ACCOUNT: Final = (
     r"invalid.encrypted.content|or account encrypted"
     r"|encrypted.content.{0,200}(could not be|did not match|organi[sz]ation)"
@@ -64,7 +71,9 @@ _SERVER: Final = (
     r"|(gateway|request|upstream|model).?time.?out|deadline.(exceeded|expired)|no healthy upstream"
     r"|(at|over|no|insufficient).capacity|(server|service|model)s?.(is |are )?(too )?busy"
     r"|model.?(is )?not.?ready|try (your request )?again (later|shortly)"
+    r"|(unable to|cannot|could not) process (your|the|this) request"
 )
+_BEDROCK_OUTAGE: Final = r"(ServiceUnavailable|InternalServer|ModelTimeout)Exception"
 # A "disposed" connection is an adapter's pipe to its own program.
 _UNREACHABLE: Final = (
     r"econn|enotfound|fetch.failed|connect(?!ion (is|got) disposed)|timed.?out|eai_again"
@@ -94,6 +103,7 @@ _RULES: Final = (
     (_ANY, r"enforced.spend.limit|monthly (api )?usage threshold", Kind.TIER_CAP),
     (_ANY, SPEND_CAP, Kind.SPEND_CAP),
     (_ANY, NOT_IN_PLAN, Kind.NOT_IN_PLAN),
+    (_REFUSED, _NEEDS_OTHER_PLAN, Kind.NOT_IN_PLAN),
     (_ANY, r"organi[sz]ation (must be|is not) verified", Kind.UNVERIFIED),
     (_ANY, r"request too large.{0,200}tokens per min", Kind.TOO_MANY_TOKENS),
     ((429,), r"request too large", Kind.TOO_MANY_TOKENS),
@@ -127,8 +137,9 @@ _RULES: Final = (
     (_ANY, _NO_MODEL, Kind.MODEL),
     ((501, 505, 511), "", Kind.UNKNOWN),
     ((408, *range(500, 600)), "", Kind.SERVER),
+    ((400,), _BEDROCK_OUTAGE, Kind.SERVER),
     ((0,), _LASTING, Kind.UNKNOWN),
-    ((0,), _SERVER, Kind.SERVER),
+    ((0, 424), _SERVER, Kind.SERVER),  # Bedrock's status for a failure of the model's own server
     ((0,), _UNREACHABLE, Kind.UNREACHABLE),
 )
 

@@ -35,6 +35,9 @@ class Kind(StrEnum):
     OTHER_ACCOUNT = auto()
     SESSION_IN_USE = auto()
     EMPTY_RESPONSE = auto()
+    TASK_CAP = auto()  # the task has cost its `task_cost_max`
+    UNCOUNTED = auto()  # it has that cap, but its cost cannot be counted or stored
+    BUDGET = auto()  # the bridge has stopped it for a daily budget
     UNKNOWN = auto()
     REPEATED = auto()  # the same unknown error twice in one session
 
@@ -69,6 +72,9 @@ class Leftover(StrEnum):
     TOO_LATE = auto()
 
 
+# Corral itself has stopped the work. The runner words these, and they are no fault of the agent.
+COST_STOPS: Final = (Kind.TASK_CAP, Kind.UNCOUNTED)
+
 _CURES: Final[dict[str, Cure]] = {
     Kind.USAGE_LIMIT: Cure.AT_RESET,
     Kind.UNDATED_LIMIT: Cure.BACK_OFF,
@@ -87,4 +93,4 @@ def find_cure(kind: str) -> Cure:
 
 def is_model_error(kind: str) -> bool:
     """Whether the kind says why the agent could not use its model."""
-    return kind not in ("", Kind.UNKNOWN, Kind.REPEATED, Kind.KILLED)
+    return kind not in ("", Kind.UNKNOWN, Kind.REPEATED, Kind.KILLED, *COST_STOPS)

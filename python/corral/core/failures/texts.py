@@ -55,6 +55,9 @@ CAUSES: Final = {
     Kind.SESSION_IN_USE: "This session is open elsewhere, such as in a terminal; "
     "its history is kept. Close it there, wait a minute, and retry",
     Kind.EMPTY_RESPONSE: "its model returned nothing; retry, or choose another model with !model",
+    Kind.TASK_CAP: "this task has reached its cost cap",
+    Kind.UNCOUNTED: "this task has a cost cap, but its cost cannot be counted",
+    Kind.BUDGET: "a daily budget is used up",
     Kind.UNKNOWN: "the operator can see the cause",
     Kind.REPEATED: "it is the same error as last time; send {command} to start a new conversation",
 }
@@ -74,7 +77,6 @@ OBSTACLES: Final[dict[str, str]] = {  # they follow "because"
     Obstacle.REBOOT: "the machine was restarted",
     Obstacle.NO_PROOF: "I cannot tell whether a command was running",
 }
-# Release 0.8 recognises these by their words, so its bridge would drop a changed one.
 LEFTOVERS: Final = {
     Leftover.MAY_RUN: "Some work of this request could not be ended, and may still run.",
     Leftover.EARLIER_RUN: "Commands from earlier requests are still running.",

@@ -1,4 +1,4 @@
-"""Word what the author of a schedule may have meant otherwise. It never changes the schedule.
+"""Find what the author of a schedule may have meant otherwise: a time in its text, or another hour.
 
 Blocking: it may load time zones.
 """
@@ -7,12 +7,20 @@ import contextlib
 import functools
 import itertools
 import re
+from collections.abc import Iterator
 from datetime import datetime
 from typing import Final, NamedTuple
 
 from corral.core.times import phrases
 from corral.core.times.phrases import CLOCK, COUNT, FORMS, PART, UNIT, WEEKDAY, ZONE_HINT
-from corral.core.times.recurrence import ONCE, RecurrenceError, parse_whole
+from corral.core.times.recurrence import (
+    ONCE,
+    Recurrence,
+    RecurrenceError,
+    find_zone,
+    parse_when,
+    parse_whole,
+)
 from corral.core.wire.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
 
 QUOTED_MAX: Final = 3
@@ -80,6 +88,14 @@ _LEAD = (
     "(?:on|at|in|the|by|from|starting|until|till|before|after|between|except|excluding|skip|not"
     "|never|unless|last|since)"
 )
+# Unlike a noun, these words can follow a time: "daily to stretch", but not "the daily report".
+_ENDS_TIME: Final = re.compile(
+    r"$|[^\w ]| \W| (?:a|about|after|an|and|as|at|before|but|by|for|from|how|i|if|in|instead|it"
+    r"|me|my|of|on|only|or|our|please|so|that|the|then|to|too|until|us|using|via|we|what|when"
+    r"|whether|with|you)\b",
+    re.IGNORECASE,
+)
+_ARTICLE: Final = "(?:the|an?|my|our|your)"
 _LATE: Final = rf"(?i)\b(?:(?:afternoon|evening|(?:to)?night)s?|p\.?m|{_FOREIGN_PART})\b"
 
 
@@ -94,14 +110,106 @@ class Notes(NamedTuple):
         return "\n\n".join(paragraph for paragraph in paragraphs if paragraph)
 
 
-def find_misreads(when: str, task: str, now: datetime, time_zone: str, form: str = "{}") -> Notes:
-    """`when` is a valid time. `form` shows a corrected time as its author would write it."""
-    task = " ".join(task[:SCHEDULE_PROMPT_MAX_BYTES].replace("\u2019", "'").split())
-    return Notes(_describe_unread(when, task, now, time_zone, form), _describe_hours(when, task))
+class Reading(NamedTuple):
+    """One way to read a request. A colon ends the time in `text`, so it has no other meaning."""
+
+    text: str
+    recurrence: Recurrence
+    first_at: datetime
+
+    def describe(self) -> str:
+        instant = self.recurrence.format_instant(self.first_at)
+        if self.recurrence.rule == ONCE:
+            return f"once, on {instant}"
+        return f"{self.recurrence.describe()}, first on {instant}"
 
 
-def _describe_hours(when: str, task: str) -> str:
-    """A leading zero marks the 24-hour clock, unless the task names a later part of the day."""
+class Doubt(NamedTuple):
+    """A request that names two times. The first reading takes the time at its start.
+
+    `hint` says how to write the other time, if no reading has it.
+    """
+
+    problem: str
+    readings: list[Reading]
+    hint: str
+
+
+class _Mention(NamedTuple):
+    """Words that name a time, and their place in the text."""
+
+    words: str
+    start: int
+    end: int
+
+
+def find_doubt(text: str, now: datetime, time_zone: str) -> Doubt | None:
+    """Check a request of the form `WHEN TASK`. Raises `RecurrenceError` if WHEN is invalid."""
+    _, _, task = parse_when(text, now, time_zone)
+    when = text.rstrip().removesuffix(task).strip()
+    if when.endswith(":") or task.startswith(":"):
+        return None
+    rivals = _find_rivals(when, task, now, time_zone)
+    if not rivals:
+        return None
+    readings = [_read(" ".join(phrases.split_clauses(when)), task, now, time_zone)]
+    if together := _move_into_time(when, task, rivals, now, time_zone):
+        others = [together]
+    else:
+        moved = (_move_into_time(when, task, [rival], now, time_zone) for rival in rivals)
+        others = [reading for reading in moved if reading]
+    hint = "" if others else _explain_form(when, rivals, now, time_zone)
+    return Doubt(f"the text names a time too, {_quote(rivals)}", readings + others, hint)
+
+
+def _read(when: str, task: str, now: datetime, time_zone: str) -> Reading:
+    text = f"{when}: {task}"
+    recurrence, first_at, _ = parse_when(text, now, time_zone)
+    return Reading(text, recurrence, first_at)
+
+
+def _move_into_time(
+    when: str, task: str, rivals: list[_Mention], now: datetime, time_zone: str
+) -> Reading | None:
+    """Return the reading in which these words belong to the time, if it is valid and new."""
+    words = " ".join(rival.words for rival in rivals)
+    # The parser refuses these as unclear. A reading may guess, because it shows its date.
+    words = re.sub(rf"(?i)^by |\b(?:next|coming) (?={WEEKDAY}\b)", "", words)
+    words = re.sub(r"(?i)^next week$", "in 1 week", words)
+    timing = parse_whole(when, now, time_zone)
+    _, first_at = timing
+    merged = _merge_times(when, words, now, time_zone)
+    if merged is None and phrases.split_phrase(when)[0].given == {"delay"}:
+        # "In 2h" has no time of day that could be combined with a day.
+        clock = f"at {first_at.astimezone(find_zone(time_zone)):%H:%M}"
+        merged = _merge_times(clock, words, now, time_zone)
+    if merged is None or parse_whole(merged, now, time_zone) == timing:
+        return None
+    for rival in reversed(rivals):
+        before, after = task[: rival.start], task[rival.end :]
+        if before[-1:] + after[:1] in ("()", '""'):
+            before, after = before[:-1], after[1:]
+        task = before.rstrip(" ,") + after
+    task = task.lstrip(" ,;:.").strip()
+    if not task:
+        return None
+    return _read(" ".join(phrases.split_clauses(merged)), task, now, time_zone)
+
+
+def find_misreads(when: str, task: str, now: datetime, time_zone: str) -> Notes:
+    """Word the notes on a schedule whose valid time `when` was given apart from its task."""
+    unread = ""
+    if rivals := _find_rivals(when, task, now, time_zone):
+        verb = "was" if len(rivals) == 1 else "were"
+        unread = f"{_quote(rivals)} {verb} not read as the time."
+    return Notes(unread, describe_hours(when, task))
+
+
+def describe_hours(when: str, task: str) -> str:
+    """Say in words which half of the day a time such as `5:30` is in.
+
+    A leading zero marks the 24-hour clock, unless the task names a later part of the day.
+    """
     phrase, _ = phrases.split_phrase(when)
     if phrase.day_part:
         return ""
@@ -121,38 +229,83 @@ def _describe_hours(when: str, task: str) -> str:
     return " ".join(sentences)
 
 
-def _describe_unread(when: str, task: str, now: datetime, time_zone: str, form: str) -> str:
-    """Return a note on the words in `task` that name another time than `when`, or ""."""
-    timing = parse_whole(when, now, time_zone)
-    recurrence, _ = timing
-    unread: list[str] = []
-    for words in _find_times(task):
-        if words.lower() == "today" and recurrence.rule != ONCE:
-            continue  # the day of each run
-        # Words that only repeat the schedule's time need no note.
-        merged = _merge_times(when, words, now, time_zone)
-        if merged is None or parse_whole(merged, now, time_zone) != timing:
-            unread.append(words)
-        if len(unread) == QUOTED_MAX:
-            break
-    if not unread:
-        return ""
-    quoted = " and ".join(f'"{words}"' for words in unread)
-    verb = "was" if len(unread) == 1 else "were"
-    note = f"{quoted} {verb} not read as the time."
-    if merged := _merge_times(when, " ".join(unread), now, time_zone):
-        return f"{note} If you meant that, replace this schedule with `{form.format(merged)}`."
-    if re.search(rf"\b(?:{_build_zone_pattern()})\b", " ".join(unread), re.IGNORECASE):
+def _quote(rivals: list[_Mention]) -> str:
+    return " and ".join(f'"{rival.words}"' for rival in rivals)
+
+
+def _explain_form(when: str, rivals: list[_Mention], now: datetime, time_zone: str) -> str:
+    if re.search(rf"\b(?:{_build_zone_pattern()})\b", _quote(rivals), re.IGNORECASE):
         example = _merge_times(when, "Europe/Berlin", now, time_zone) or "at 9am Europe/Berlin"
-        return f"{note} If you meant that, {ZONE_HINT}, as in `{form.format(example)}`."
-    return f"{note} The whole time goes before the text, like {FORMS}."
+        return f"Otherwise {ZONE_HINT}, as in `{example}`."
+    return f"Otherwise write the whole time before the text, like {FORMS}."
 
 
-def _find_times(task: str) -> list[str]:
-    """Return the words that name a time, other than a past one or one in code."""
-    prose = re.sub(r"`[^`]*`", "`", task)
-    times = dict.fromkeys(match[0].rstrip(".") for match in _compile_times().finditer(prose))
-    return [words for words in times if not re.match(r"(?i)(?:from )?last \w+$|since ", words)]
+def _find_rivals(when: str, task: str, now: datetime, time_zone: str) -> list[_Mention]:
+    """Return the first few times in `task` that compete with `when`."""
+    rivals = (
+        mention
+        for mention in _find_times(task[:SCHEDULE_PROMPT_MAX_BYTES])
+        if _competes(when, mention.words.lower(), task[: mention.start], now, time_zone)
+    )
+    return list(itertools.islice(rivals, QUOTED_MAX))
+
+
+def _competes(when: str, words: str, before: str, now: datetime, time_zone: str) -> bool:
+    """Whether the words, which follow `before`, could change when the schedule runs."""
+    recurrence, first_at = parse_whole(when, now, time_zone)
+    if recurrence.rule == ONCE:
+        # These say how long or how often the one run works, or what it covers.
+        if re.fullmatch(
+            rf"for (?:half )?{_AMOUNT}(?![wd]){UNIT}|twice|{COUNT}times"
+            r"|this (?:week|month|quarter|year)",
+            words,
+        ):
+            return False
+        zone = find_zone(recurrence.time_zone)
+        if words == "today":
+            return first_at.astimezone(zone).date() != now.astimezone(zone).date()
+    else:
+        # These count from each run, as in "the agenda for tomorrow".
+        is_subject = before.lower().split()[-1:] in (["for"], ["about"], ["of"])
+        if words == "today" or (is_subject and words in ("tomorrow", "tonight")):
+            return False
+        # A weekly run cannot be limited to "this week", so that is its subject.
+        if re.fullmatch(r"(?:this|next) (?:week|month)", words):
+            return (recurrence.shortest_gap_s(first_at) or 0) <= 6 * phrases.UNITS_S["d"]
+    merged = _merge_times(when, words, now, time_zone)
+    if merged is None:
+        return True
+    other, other_first_at = parse_whole(merged, now, time_zone)
+    # Only a rule by the clock has later runs that depend on its zone.
+    is_same_rule = other == recurrence or (
+        other.rule == recurrence.rule and "cron" not in other.rule
+    )
+    return not is_same_rule or other_first_at != first_at
+
+
+def _find_times(task: str) -> Iterator[_Mention]:
+    """Yield the words that name a time, other than a past one, one in code, or part of a name."""
+    # The patterns expect single spaces. `offsets` leads from `prose` back to the task.
+    offsets = [match.start() for match in re.finditer(r"\S|\s+", task)] + [len(task)]
+    prose = re.sub(r"\s+", " ", task.replace("\u2019", "'"))
+    prose = re.sub(r"`++[^`]*+`++", lambda code: "`" * len(code[0]), prose)
+    for match in _compile_times().finditer(prose):
+        words = match[0].rstrip(".")
+        is_past = re.match(r"(?i)(?:from )?last \w+$|since ", words)
+        ends_line = "\n" in task[offsets[match.end() - 1] :][:2]
+        if not is_past and (ends_line or not _describes_noun(match)):
+            yield _Mention(words, offsets[match.start()], offsets[match.start() + len(words)])
+
+
+def _describes_noun(match: re.Match[str]) -> bool:
+    """Whether a time only describes the next word: "weekly report", "the Friday release"."""
+    if _ENDS_TIME.match(match.string, match.end()):
+        return False
+    if re.fullmatch(r"(?i)[\w-]+ly", match[0]) and not re.fullmatch(_MONTH, match[0].lower()):
+        return True
+    has_article_before = re.search(rf"(?i)\b{_ARTICLE} $", match.string[: match.start()])
+    has_article = re.fullmatch(rf"(?i)(?:\w+ )?the (?!{PART})[\w:]+(?: \d+)?", match[0])
+    return bool(has_article_before or has_article)
 
 
 @functools.cache
@@ -176,6 +329,9 @@ def _compile_times() -> re.Pattern[str]:
 def _merge_times(when: str, words: str, now: datetime, time_zone: str) -> str | None:
     """Return a valid time that has `words`, and as many of the clauses of `when` as possible."""
     clauses = phrases.split_clauses(when)
+    recurrence, _ = parse_whole(when, now, time_zone)
+    if recurrence.rule != ONCE:  # it still repeats, but on that day
+        words = re.sub(rf"(?i)^(?:on )?(?={WEEKDAY}\b)", "every ", words)
     for count in range(len(clauses), -1, -1):
         for kept in itertools.combinations(clauses, count):
             merged = " ".join([*kept, words]).replace("`", '"')

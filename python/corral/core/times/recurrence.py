@@ -6,8 +6,7 @@ intervals are elapsed time.
 
 import contextlib
 import functools
-import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from itertools import islice, pairwise, product
@@ -142,9 +141,9 @@ def find_zone(name: str) -> tzinfo:
         raise RecurrenceError(ZONE_HINT) from None
 
 
-def find_local_zone(environment: Mapping[str, str] = os.environ) -> str:
+def find_local_zone() -> str:
     """Return the IANA name of this machine's time zone, or UTC if it has none."""
-    name = read_zone_name(environment)
+    name = read_zone_name()
     try:
         find_zone(name)
     except RecurrenceError:

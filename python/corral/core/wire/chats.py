@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from typing import Final
 
 from corral.core.ids import hex_id
+from corral.core.wire.issues import Assignment, read_assignment
 from corral.core.wire.status_facts import RESET_MAX_MS, read_number
 
 PLACE_MAX_CHARS: Final = 256
@@ -42,8 +43,11 @@ class Chat:
     webhook: str = ""  # its name, if the conversation is its own
     client: str = ""  # whose `room` or `webhook` that is; the gateway sets it
     task: str = ""  # names the request that began this work, so its retries have the same
+    grant: str = ""  # names a person's `!retry`, which grants the task its cost cap once more
+    has_budget: bool = False  # its producer cancels it if a budget runs out while it waits
     pull: str = ""  # for a follow-up turn and its retries: the `pull` of its `pulls.PullEvent`
     pull_event: str = ""  # and that event's `id`
+    issue: Assignment | None = None  # in every message of an issue task's conversation
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -80,8 +84,11 @@ def from_json(value: object) -> Chat:
         webhook=_read_id(value.get("webhook")),
         client=_read_id(value.get("client")),
         task=_read_id(value.get("task")),
+        grant=_read_id(value.get("grant")),
+        has_budget=value.get("has_budget") is True,
         pull=_read_id(value.get("pull")),
         pull_event=_read_id(value.get("pull_event")),
+        issue=read_assignment(value.get("issue")),
         **flags,
     )
 

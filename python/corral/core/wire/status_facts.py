@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 from typing import Final
 
 from corral.core.text import storable
-from corral.core.wire import released_texts
+from corral.core.wire import issues, released_texts
 from corral.core.wire.pulls import PullEvent, read_event
 
 FACTS_FIELD: Final = "corral_facts"
@@ -30,7 +30,7 @@ class Failure:
     # When the run stopped, if its agent has `auto_continue` and may be continued from there: after
     # an error of its model, or after a kill while no tool call was open.
     safe_stop_ms: int = 0
-    is_outage: bool = False  # its cure is to back off; release 0.8 reads this instead of `kind`
+    is_outage: bool = False  # only in what release 0.8 has stored, in place of `kind`
     made_progress: bool = False  # the run finished a tool call before it failed
     kind: str = ""  # empty up to release 0.8, and if the outcome says everything
     obstacle: str = ""  # why a run with `auto_continue` has no `safe_stop_ms`
@@ -75,6 +75,9 @@ class StatusFacts:
     own_turns: int | None = None  # that the agent has started by itself since its last late output
     auto_continue: bool | None = None  # true if the agent has that setting
     pull_event: PullEvent | None = None  # of the runner's late output, whose text is its notice
+    is_cost_report: bool | None = None  # of late output that only carries its task's cost
+    issue_result: issues.Result | None = None  # of a turn in an issue task's conversation
+    label_event: issues.LabelEvent | None = None  # of the runner's late output
 
     def to_json(self) -> dict[str, object]:
         return {name: value for name, value in asdict(self).items() if value is not None}
@@ -109,6 +112,9 @@ def _read_facts(value: object) -> StatusFacts:
         own_turns=read_number(value.get("own_turns"), ITEMS_MAX) or None,
         auto_continue=value.get("auto_continue") is True or None,
         pull_event=read_event(value.get("pull_event")),
+        is_cost_report=value.get("is_cost_report") is True or None,
+        issue_result=issues.read_result(value.get("issue_result")),
+        label_event=issues.read_label_event(value.get("label_event")),
     )
 
 

@@ -7,7 +7,7 @@ accepted the message, and is rejected only if the agent certainly did not get it
 from typing import Final
 
 STEERING_URI: Final = "urn:corral:a2a:steering:1"  # a card extension
-STEER_KIND: Final = "steer"  # of the inbox entry; earlier releases refuse it
+STEER_KIND: Final = "steer"  # of the inbox entry
 # Such a turn has this in place of an approval id. Like an answer, it then needs no slot and is
-# never repeated, and the runner of an earlier release runs nothing for it.
+# never repeated.
 STEER_ID: Final = b"steer"

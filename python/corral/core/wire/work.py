@@ -1,7 +1,7 @@
 """Ask an ACP runner about the work that goes on outside its requests, or have it ended. No I/O.
 
-A query is the text of a steering message, whose chat names the `conversations`. It has the shape of
-a slash command, so the runner of an earlier release declines it. The report is the reply's text.
+A query is the text of a steering message, whose chat names the `conversations`. The report is the
+reply's text.
 """
 
 import json

@@ -10,6 +10,7 @@ REQUEST_TIMEOUT_MIN_S: Final = 10.0
 POLL_MIN_S: Final = 2.0
 POLL_MAX_S: Final = 30.0
 CHANGES_SHOWN_MAX: Final = 10
+MISSING_SETTLES: Final = 4
 EXIT_FAILED: Final = 1
 EXIT_TIMEOUT: Final = 75
 # By the status of the checks: the exit status, and what to add to the summary.
@@ -18,6 +19,7 @@ RESULTS: Final = {
     "failed": (EXIT_FAILED, "`cowboy pr show` has the details."),
     "cancelled": (EXIT_FAILED, "`cowboy pr show` has the details."),
     "none": (2, ""),
+    "missing": (2, "Find out what starts it, or tell the user."),
     "waiting": (3, "No push changes that, so tell the user."),
 }
 
@@ -70,6 +72,8 @@ def _count_settles(poll: Poll) -> int | None:
         return None
     if _has_failed(poll):
         return 0 if poll["has_ended"] else 1
+    if poll["checks"] == "missing":  # the forge expects it, so a slow service gets more time
+        return MISSING_SETTLES
     is_comparing = poll["has_conflict"] is None
     return 2 if poll["checks"] == "none" or is_comparing else 1
 

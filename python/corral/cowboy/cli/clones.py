@@ -5,15 +5,9 @@ from typing import Any, Final
 
 import click
 
+from corral.core.cli import EXIT_UNHEALTHY, Output, json_option
 from corral.core.errors import CorralError
-from corral.cowboy.cli.common import (
-    EXIT_UNHEALTHY,
-    Output,
-    agent_argument,
-    json_option,
-    request_daemon,
-    settings_of_host,
-)
+from corral.cowboy.cli.common import agent_argument, request_daemon, settings_of_host
 
 TIMEOUT_S: Final = 27.0  # longer than the daemon waits for its runner
 _HEADINGS: Final = ("AGENT", "PROJECT", "BRANCH", "IN USE", "UNFINISHED WORK", "SIZE", "PATH")

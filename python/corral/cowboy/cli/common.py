@@ -5,11 +5,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 import click
 
-from corral.core.cli import EXIT_UNHEALTHY, Output, ProgramGroup, json_option
+from corral.core.cli import ProgramGroup
 from corral.core.errors import CorralError, UsageError
 from corral.runner.protocol.names import is_name
-
-__all__ = ["EXIT_UNHEALTHY", "EntryGroup", "Output", "json_option"]
 
 COMMAND_TIMEOUT_S: Final = 60.0
 COMPLETION_TIMEOUT_S: Final = 1.0

@@ -6,13 +6,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from corral.cowboy.cli.common import (
-    EXIT_UNHEALTHY,
-    Output,
-    agent_argument,
-    json_option,
-    settings_of_host,
-)
+from corral.core.cli import EXIT_UNHEALTHY, Output, json_option
+from corral.cowboy.cli.common import agent_argument, settings_of_host
 
 if TYPE_CHECKING:
     from corral.core.diagnosis.findings import Finding

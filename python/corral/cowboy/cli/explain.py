@@ -5,12 +5,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from corral.core.cli import Output, json_option
 from corral.core.errors import CorralError, UsageError
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
-    Output,
     agent_argument,
-    json_option,
     request_daemon,
     settings_of_host,
     source_option,

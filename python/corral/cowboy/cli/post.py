@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from corral.core.cli import Output, json_option
 from corral.core.errors import UsageError
-from corral.cowboy.cli.common import Output, json_option, settings_of_host
+from corral.cowboy.cli.common import settings_of_host
 from corral.cowboy.cli.reply import read_body, request_with_retry
 
 if TYPE_CHECKING:

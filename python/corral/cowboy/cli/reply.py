@@ -8,9 +8,10 @@ from typing import Any, Final
 
 import click
 
+from corral.core.cli import Output, json_option
 from corral.core.errors import UnavailableError, UsageError
 from corral.core.system.sandbox import SandboxError
-from corral.cowboy.cli.common import COMMAND_TIMEOUT_S, Output, json_option, settings_of_host
+from corral.cowboy.cli.common import COMMAND_TIMEOUT_S, settings_of_host
 
 PAUSE_S: Final = 0.3
 _TURN: Final = "scout.a2a.1.1732935482123-0"

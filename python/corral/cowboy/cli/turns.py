@@ -5,13 +5,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from corral.core.cli import EXIT_UNHEALTHY, Output, json_option
 from corral.core.errors import CorralError, UsageError
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
-    EXIT_UNHEALTHY,
-    Output,
     agent_argument,
-    json_option,
     request_daemon,
     settings_of_host,
     source_option,

@@ -6,13 +6,12 @@ have arrived, so after ``on_connected`` the daemon queries all its open turns.
 
 import asyncio
 import random
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import cast
 
 from corral.core import logs
 from corral.core.backoff import Backoff
-from corral.core.chat.grammar import summarise_prompt
 from corral.core.errors import UnavailableError
 from corral.runner.protocol import messages as domain
 from corral.runner.protocol.frames import FrameError, FrameSplitter
@@ -34,8 +33,6 @@ RETRY_MAX_S = 0.5
 # Drop the connection if the runner stops reading. A new one starts with a query.
 SEND_BUFFER_MAX_BYTES = 64 * 1024 * 1024
 
-RUNNER_TOO_OLD = "its runner is too old for this; send the command first, and then the request"
-
 _log = logs.get("cowboy.runner_client")
 
 
@@ -55,9 +52,7 @@ class RunnerClient:
         on_event: Callable[[RunnerEvent], None],
         on_connected: Callable[[], None],
         on_lost: Callable[[], None],
-        acp_sources: Collection[str] = (),
     ) -> None:
-        self._acp_sources = acp_sources
         self._path = path
         self._hello = Hello(domain.PROTOCOL_VERSION, agent, ledger)
         self._on_event = on_event
@@ -91,19 +86,7 @@ class RunnerClient:
 
     def prepare(self, request: PrepareRequest) -> bool:
         """Return False if disconnected. Raises `FrameError` if the request is too large."""
-        if self._would_ignore_setting(request):
-            refusal = domain.Refused(request.turn, request.attempt, RUNNER_TOO_OLD)
-            asyncio.get_running_loop().call_soon(self._on_event, refusal)
-            return True
         return self._send(request)
-
-    def _would_ignore_setting(self, request: PrepareRequest) -> bool:
-        """A runner outlives an upgrade of its daemon. An old one would run in the wrong mode."""
-        if self._connection is None or self._connection.reads_settings:
-            return False
-        if request.source not in self._acp_sources or request.approval is not None:
-            return False
-        return summarise_prompt(request.prompt.decode(errors="replace")).has_leading_setting
 
     def go(self, turn: str, attempt: int) -> bool:
         return self._send(domain.Go(turn, attempt))
@@ -185,7 +168,6 @@ class _Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._open = False
         self.runner_id: str | None = None
-        self.reads_settings = False
         self.answered = asyncio.Event()
         self.lost = asyncio.Event()
         self.clones: dict[bool, asyncio.Future[tuple[Clone, ...]]] = {}  # by `sizes`
@@ -230,10 +212,11 @@ class _Connection(asyncio.Protocol):
             case Welcome(protocol, runner, _, reads_settings):
                 if protocol != domain.PROTOCOL_VERSION:
                     raise FrameError(f"the runner speaks protocol {protocol}")
+                if not reads_settings:  # it would ignore a request's `!mode`, so turns wait
+                    raise FrameError("the runner runs an earlier release; restart it")
                 if self.runner_id is not None:
                     raise FrameError("a second hello response")
                 self.runner_id = runner
-                self.reads_settings = reads_settings
                 self.answered.set()
                 self._on_welcome(self)
             case Rejected(reason):

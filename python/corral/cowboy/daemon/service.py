@@ -170,9 +170,6 @@ class Daemon:
     def _make_runner(self, uuid: str) -> None:
         if not any(engine.needs_runner for engine in self.engines.values()):
             return
-        acp_sources = [
-            name for name, engine in self.engines.items() if engine.config.runner.kind == "acp"
-        ]
         self.runner = RunnerClient(
             self.settings.runner_socket(self.agent),
             self.agent,
@@ -180,7 +177,6 @@ class Daemon:
             self._runner_event,
             self._runner_connected,
             self._runner_lost,
-            acp_sources,
         )
 
     def _runner_event(self, event: RunnerEvent) -> None:

@@ -15,7 +15,6 @@ from corral.cowboy.domain import pack_id
 CLOCK_AHEAD_MAX_MS: Final = 60_000  # how far a stream id's time may be ahead of this host
 CLOCK_STEP_MAX_S: Final = 30.0  # since the start of the daemon
 DISK_FREE_MIN_BYTES: Final = 64 * 1024 * 1024
-ANOMALIES: Final = source_faults.ANOMALIES
 ANOMALIES_WINDOW_MS: Final = source_faults.ANOMALIES_WINDOW_MS
 SERVER_FLOOR: Final = (7, 0)
 

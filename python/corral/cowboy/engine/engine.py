@@ -171,6 +171,9 @@ class Engine:
                 self.post(lambda: self.machine.on_finished(turn, attempt, result))
             case Progress(turn, withdrawn=approval) if approval and self.verified:
                 self.post(lambda: self._report_withdrawal(turn, approval))
+            case Progress(turn, attempt, task_cost=cost) if cost:
+                if self.verified:  # the runner repeats it
+                    self.post(lambda: self.machine.on_cost(turn, attempt, cost))
             case Progress(turn, attempt, phase=wake_phase) if wake_phase:
                 if self.verified or wake_phase == STARTED:  # the runner repeats a wait
                     self.post(lambda: self.machine.on_wake_phase(turn, attempt, wake_phase))
@@ -179,7 +182,9 @@ class Engine:
             case Late() if self.verified:  # the runner repeats it
                 crashpoint(crashpoints.LATE_RECEIVED)
                 self.post(lambda: late_turns.accept_from_runner(self.machine, self.ledger, event))
-            case RunState(turn, attempt, phase, held_result, work, failure):
+            case RunState(turn, attempt, phase, held_result, work, failure, lost_cost):
+                if lost_cost:
+                    self.post(lambda: self.machine.on_cost(turn, attempt, lost_cost))
                 self.post(
                     lambda: self.machine.on_run_state(
                         turn, attempt, phase, held_result, work, failure
@@ -383,6 +388,11 @@ class Engine:
             return []
         return list(islice(due, 1))
 
+    def _find_pause_end_ms(self, turn: Turn, now_ms: int) -> int | None:
+        if turn.id in self.machine.turns.cancels:
+            return None
+        return self.machine.budget_pause.find_end_ms(turn, now_ms)
+
     def _load_prepares(self, now_ms: int) -> None:
         """Load the attachments of the turns to prepare, and delay those that must wait."""
         turns = self.machine.turns
@@ -395,6 +405,11 @@ class Engine:
                 turns.prepare_again.append((now_ms + PREPARE_DELAY_MS, turn))
                 continue
             self.ledger.load_attachments([turn])
+            if end_ms := self._find_pause_end_ms(turn, now_ms):
+                turn.attachments = None
+                turns.waits.setdefault(turn.row, Wait.BUSY)
+                turns.prepare_again.append((end_ms, turn))
+                continue
             turns.orders.prepare.append(turn)
             size += len(turn.content or b"") + len(turn.attachments or b"")
 

@@ -7,9 +7,9 @@ runner orders, acknowledgements and outbox entries. The caller commits the batch
 from collections.abc import Callable
 
 from corral.core.errors import UsageError
-from corral.core.wire import attachments, waits
-from corral.core.wire.pulls import decode_event
-from corral.core.wire.status_facts import FACTS_FIELD, NO_FAILURE, Failure, StatusFacts
+from corral.core.wire import attachments, costs, waits
+from corral.core.wire.status_facts import NO_FAILURE, Failure
+from corral.core.wire.steering import STEER_ID
 from corral.core.wire.waits import Wait
 from corral.cowboy import crashpoints
 from corral.cowboy.config import (
@@ -34,7 +34,8 @@ from corral.cowboy.domain import (
     Slot,
     State,
 )
-from corral.cowboy.engine.failure_fields import encode_failure
+from corral.cowboy.engine.budget_pause import BudgetPause
+from corral.cowboy.engine.failure_fields import encode_facts, encode_failure
 from corral.cowboy.engine.open_turns import Batch, OpenTurns, retry_delay_ms
 from corral.cowboy.turn import Turn
 from corral.runner.protocol.messages import (
@@ -93,6 +94,7 @@ class TurnMachine:
         self.runner_up = self.echoes
         self.slots_left = slots_left
         self.acks_at_dispatch = config.ack is AckPolicy.DISPATCH
+        self.budget_pause = BudgetPause()
 
     # ------------------------------------------------------------ transitions shared by all events
 
@@ -266,17 +268,33 @@ class TurnMachine:
         else:
             self.turns.waits[turn.row] = waits.parse_wait(phase)
 
+    def on_cost(self, turn_id: str, attempt: int, cost: costs.TaskCost) -> None:
+        """Keep a running turn's total. If it has grown, the turn's phase is reported with it."""
+        turn = self.find_dispatched(turn_id, attempt)
+        if turn is None:
+            return
+        known = turn.task_cost
+        turn.task_cost = costs.keep_greatest(known, cost)
+        if turn.task_cost != known and turn in self.turns.reported:
+            self.turns.reported[turn] = ""
+
     def on_finished(self, turn_id: str, attempt: int, result: RunResult) -> None:
         """A run and its children have exited. The runner may drop the result after the commit."""
         self.turns.orders.forget.append((turn_id, attempt))
         turn = self.find_dispatched(turn_id, attempt)
         if turn is None:
             return
+        if result.task_cost:
+            self.on_cost(turn_id, attempt, result.task_cost)
+        if result.cost_micros or (result.task_cost and turn.approval != STEER_ID):
+            self.budget_pause.begin(self.batch.now_ms)
         cancelled = turn.id in self.turns.cancels
         if result.outcome == "killed":
             if not result.went:
                 self.redispatch_unstarted(turn)
             elif cancelled:
+                if facts := encode_facts(result, is_late=False):
+                    self._add_reply_fields(turn, facts)
                 self.finish_cancellation(turn, result.cost_micros, result.work, result.failure)
             else:
                 self.apply_interrupt_policy(turn, result.work, result.failure)
@@ -312,10 +330,7 @@ class TurnMachine:
             fields[HEARD_FIELD] = result.heard
         if result.work:
             fields[WORK_FIELD] = result.work
-        event = decode_event(result.pull_event) if result.pull_event and turn.late else None
-        if result.own_turns or event:
-            facts = StatusFacts(own_turns=result.own_turns or None, pull_event=event)
-            fields[FACTS_FIELD] = facts.encode().encode()
+        fields |= encode_facts(result, is_late=turn.late)
         fields |= encode_failure(result.failure)
         if result.transcription:
             is_ok = result.transcription == TRANSCRIPTION_OK
@@ -323,7 +338,8 @@ class TurnMachine:
             self.batch.extras.append((turn.row, "transcriber", fault.encode(errors="replace")))
             if fault and outcome is Outcome.AUDIO_NOT_UNDERSTOOD:
                 fields |= encode_failure(Failure(transcriber_failed=True))
-        if fields:
+        turn.task_cost = turn.task_cost or result.task_cost  # late output has had no report
+        if fields or turn.task_cost:
             self._add_reply_fields(turn, fields)
         if result.stdout_tail:
             self.batch.extras.append((turn.row, "stdout", result.stdout_tail))
@@ -331,6 +347,8 @@ class TurnMachine:
             self.batch.extras.append((turn.row, "stderr", result.stderr_tail))
 
     def _add_reply_fields(self, turn: Turn, fields: dict[str, bytes]) -> None:
+        if turn.task_cost:
+            fields[costs.TASK_COST_FIELD] = turn.task_cost.encode().encode()
         turn.reply_fields = fields
         self.batch.extras += ((turn.row, name, value) for name, value in fields.items())
 
@@ -410,7 +428,7 @@ class TurnMachine:
         if not notifies:  # the policy itself decides what follows
             failure = failure.keep_effects()
         fields |= encode_failure(failure)
-        if fields:
+        if fields or turn.task_cost:
             self._add_reply_fields(turn, fields)
         self.batch.increment("interrupted")
         self.batch.points.add(crashpoints.INTERRUPTED)
@@ -489,7 +507,7 @@ class TurnMachine:
         if warning:
             fields[WORK_FIELD] = warning.encode()
         fields |= encode_failure(failure.keep_effects())
-        if fields:
+        if fields or turn.task_cost:
             self._add_reply_fields(turn, {**(turn.reply_fields or {}), **fields})
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_APPLIED)
 

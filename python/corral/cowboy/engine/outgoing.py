@@ -7,8 +7,10 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from corral.core import logs
+from corral.core.failures.kinds import COST_STOPS
 from corral.core.wire import attachments, status_facts, waits
 from corral.core.wire.a2a import NOTHING_RAN
+from corral.core.wire.costs import TASK_COST_FIELD
 from corral.core.wire.decisions import CLOSED
 from corral.core.wire.released_texts import find_reset_ms
 from corral.core.wire.status_facts import FACTS_FIELD, NO_FAILURE, Failure, StatusFacts
@@ -41,7 +43,7 @@ _WITH_TEXT_SO_FAR = frozenset(
     {Outcome.AGENT_ERROR, Outcome.EXIT_NONZERO, Outcome.LIMIT_EXCEEDED, Outcome.TIMEOUT}
 )
 _IN_CONTENT = (HEARD_FIELD, WORK_FIELD)
-_ALSO_IN_NOTICES = (COST_FIELD, waits.ACTIONS_FIELD)
+_ALSO_IN_NOTICES = (COST_FIELD, TASK_COST_FIELD, waits.ACTIONS_FIELD)
 NOTE_LEVELS = {"empty": "info", "duplicate": "info"}
 
 _log = logs.get("cowboy.outgoing")
@@ -99,6 +101,8 @@ def _format_content(turn: Turn, failure: Failure) -> bytes | str:
         notice = NOT_TRANSCRIBED
     if turn.detail and turn.outcome is Outcome.APPROVAL_EXPIRED:
         notice = CLOSED.format(reason=turn.detail)
+    elif turn.detail and failure.kind in COST_STOPS:
+        notice = turn.detail
     elif turn.detail:
         notice += f" ({turn.detail})"
     is_early = _failed_before_work(turn, failure)
@@ -133,16 +137,20 @@ def outbox_fields(turn: Turn, *, auto_continue: bool = False) -> list[bytes | st
         late.SLOT if turn.late else str(turn.slot),
         *routing_fields(turn),
     ]
+    reports_facts = not is_success and (turn.wants_reports or _is_late_failure(turn))
     if turn.reply_fields:
         is_reply = turn.slot is Slot.REPLY
         for pair in turn.reply_fields.items():
             name, _ = pair
+            if name == FACTS_FIELD and reports_facts:
+                continue  # they are joined with the failure's below
             if name in _ALSO_IN_NOTICES or (is_reply and name not in _IN_CONTENT):
                 strings += pair
     if turn.wants_reports and turn.outcome is Outcome.CANCELLED:
         strings += (waits.STARTS_FIELD, str(turn.starts))
-    if not is_success and (turn.wants_reports or _is_late_failure(turn)):
-        facts = StatusFacts(_describe_failure(turn, failure))
+    if reports_facts:
+        stored = status_facts.decode((turn.reply_fields or {}).get(FACTS_FIELD, b""))
+        facts = replace(stored, failure=_describe_failure(turn, failure))
         if encoded := _encode_facts(facts, auto_continue=auto_continue):
             strings += (FACTS_FIELD, encoded)
     return strings
@@ -365,6 +373,8 @@ class Outgoing:
             work = self.packets[-1].work
             marker = f"{turn.id}:phase"
             fields = [*self._format_report(turn, b"", b""), waits.PHASE_FIELD, str(phase)]
+            if turn.task_cost:
+                fields += (TASK_COST_FIELD, turn.task_cost.encode())
             work.effects.append(Effect(marker, dead=False, own_ack=b"", strings=fields))
             work.markers.append(marker)
         self.wake.set()

@@ -14,7 +14,6 @@ _FIELDS: Final = (
     "outcome", "slot", "detail", "dead_copy", "effect", "effect_attempts", "outbox_id", "dead_id",
     "terminal_at_ms", "body", "content",
 )  # fmt: skip
-COLUMNS: Final = len(_FIELDS)
 _CONVERTERS: Final[Mapping[str, Callable[[Any], object]]] = {
     "kind": Kind,
     "state": State,

@@ -44,7 +44,6 @@ _LATER = (
     "UNBLOCKED",
 )
 TLS_HINT = "check redis_ca_file, redis_cert_file and redis_key_file"
-KEEPALIVE = redis.KEEPALIVE
 connection_to = redis.connection_to
 
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib.resources import files
 from itertools import chain
-from typing import Any, Protocol
+from typing import Any
 
 from corral.core.wire import attachments
 from corral.cowboy.config import SourceConfig
@@ -131,12 +131,6 @@ def parse_claim(reply: Reply) -> Claimed:
     entries = [item for item in reply[1] if item is not None]
     deleted = reply[2] if len(reply) > 2 else []
     return Claimed(reply[0], flat_entries(entries), [pack_id(item) for item in deleted])
-
-
-class Connector(Protocol):
-    """Creates a connection with the given read timeout, in seconds."""
-
-    def __call__(self, timeout_s: float) -> Wire: ...
 
 
 class _Scripts:

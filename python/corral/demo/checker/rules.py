@@ -115,10 +115,6 @@ class Group:
     def lost_answers(self) -> int:
         return sum(sent.lost_answers for sent in self.sends)
 
-    @property
-    def ids(self) -> tuple[str, ...]:
-        return tuple(f"{sent.source}/{sent.entry_id}" for sent in self.sends)
-
 
 class Case:
     """The evidence, indexed for the rules."""

@@ -129,9 +129,7 @@ def plan_kills(rng: random.Random, processes: Sequence[str]) -> list[tuple[float
 class Mentions:
     """An async context manager. Entering starts the services and joins the people to the rooms."""
 
-    def __init__(
-        self, deployment: Deployment, pilot: Pilot, rng: random.Random, count: int = MENTIONS
-    ) -> None:
+    def __init__(self, deployment: Deployment, pilot: Pilot, rng: random.Random) -> None:
         self.base = passable_base("corral-rooms-")
         self.pilot = pilot
         self._runs = Runs(deployment.effects_file, AGENT, SOURCE)
@@ -152,7 +150,7 @@ class Mentions:
         self.supervisor.in_flight = self._in_flight
         for service in (self.front.service(), *pilot.services()):
             self.supervisor.add(service)
-        self.planned = plan(rng, count)
+        self.planned = plan(rng)
         self.kills = [*plan_kills(rng, KILLS), *plan_kills(rng, PILOT_KILLS)]
         self.kills.append((rng.uniform(*SESSION_KILL_S), PILOT_SESSION))
         self.trouble: list[str] = []

@@ -47,7 +47,8 @@ CREATE TABLE tasks (
   -- 'requested' after a timeout, until cowboy confirms with 'started' or 'not_started'
   stop            TEXT    NOT NULL DEFAULT '',
   actions         TEXT    NOT NULL DEFAULT '',  -- content: the tool calls of a stopped turn
-  facts           TEXT    NOT NULL DEFAULT ''  -- content: the notice or progress, as JSON
+  facts           TEXT    NOT NULL DEFAULT '',  -- content: the notice or progress, as JSON
+  task_cost       TEXT    NOT NULL DEFAULT ''  -- the greatest total that was reported, as JSON
 ) STRICT;
 CREATE INDEX tasks_of_context ON tasks (client, agent, context_id, id);
 CREATE INDEX open_tasks ON tasks (client)

@@ -76,6 +76,9 @@ WHERE id = :task;
 UPDATE tasks SET cost_micros = min(cost_micros + :cost_micros, 1 << 60), cost_pending = 0
 WHERE id = :task;
 
+-- name: record_task_cost
+UPDATE tasks SET task_cost = :task_cost WHERE id = :task;
+
 -- name: expect_cost
 UPDATE tasks SET cost_pending = 1 WHERE id = :task;
 

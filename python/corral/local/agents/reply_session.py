@@ -22,7 +22,7 @@ from corral.local.agents.ack_session import MESSAGE, confirm
 from corral.local.agents.scripted import answer, parse
 
 JOURNAL = "PILOT_JOURNAL"
-TURN = re.compile(r"Answer with: cowboy reply (?P<turn>\S+) --file FILE")
+TURN = re.compile(r": cowboy reply (?P<turn>\S+) --file FILE")
 # Newlines as TAMQ shows them to a line-mode program. An empty line precedes the message.
 LINE_END = r" \n "
 EMPTY_LINE = r" \n  \n "

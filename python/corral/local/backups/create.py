@@ -9,14 +9,17 @@ from corral.backup import archive, create
 from corral.backup.caches import find_caches
 from corral.backup.manifest import Manifest, Missing
 from corral.core.errors import StorageError, UnavailableError, UsageError
-from corral.local import lookup, stores
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost, list_homes
-from corral.local.config import agents, description, file, last_start, toml_text
+from corral.local.config import agents, description, last_start, read, toml_text
 from corral.local.config.paths import list_paths, locate_files
 from corral.local.config.toml_text import Tables
+from corral.local.locating import lookup
+from corral.local.notes import print_warning
 from corral.local.stack import lifecycle, location
 from corral.local.stack.account_status import SOCKET_FILE
 from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
+from corral.local.starting import stores
+from corral.local.starting.reporting import print_finding
 from corral.programs import NETWORK_FILE
 from corral.runner.sandbox import temporary
 
@@ -27,8 +30,8 @@ TRANSIENT: Final = (
     "database",
     USAGE_FILE,
     stores.RECORD_FILE,
-    file.LINK_NAME,
-    file.COPY_NAME,
+    read.LINK_NAME,
+    read.COPY_NAME,
     f"{REPLACED}*",
     "pg",
     "synapse/synapse.*",
@@ -54,14 +57,16 @@ def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) ->
         raise UsageError(f"{target} is inside the deployment", hint="choose a folder outside it")
     host = LocalHost.of(Layout.read(directory))
     os.environ["PATH"] = host.search_path(os.environ.get("PATH", os.defpath))
-    config = file.ConfigFile.find(directory, may_use_copy=True)
+    config = read.ConfigFile.find(directory, may_use_copy=True)
+    if config.loss:
+        print_warning(config.loss)
     tables = _resolve_paths(config, directory)
     missing: list[Missing] = []
     caches = find_caches(list_homes(directory))
     added = {}
     # A file that --config named goes into the backup as the deployment's own corral.toml.
-    if config.path != directory / file.FILE_NAME:
-        added[file.FILE_NAME] = toml_text.format_tables(tables, description.NAMED_TABLES).encode()
+    if config.path != directory / read.FILE_NAME:
+        added[read.FILE_NAME] = toml_text.format_tables(tables, description.NAMED_TABLES).encode()
 
     def write_layout(output: BinaryIO) -> None:
         output.write(host.layout.model_dump_json().encode())
@@ -97,10 +102,10 @@ def _list_excluded(host: LocalHost) -> set[Path]:
     return excluded
 
 
-def _resolve_paths(config: file.ConfigFile, directory: Path) -> Tables:
+def _resolve_paths(config: read.ConfigFile, directory: Path) -> Tables:
     """Return the deployment's tables, such that they mean the same in another folder."""
     if config.generated and os.access(config.path, os.F_OK):
-        config = file.ConfigFile.read(config.path)
+        config = read.ConfigFile.read(config.path)
     tables = dict(config.tables)
     folder = config.path.parent
     for key in tables.keys() & description.NAMED_TABLES:
@@ -108,11 +113,12 @@ def _resolve_paths(config: file.ConfigFile, directory: Path) -> Tables:
     for key in tables.keys() & description.SERVICE_TABLES:
         tables[key] = locate_files(tables[key], folder)
     local = description.read_local_agents(config.tables, folder, directory)
-    if not tables and (saved := last_start.import_agent(directory)):  # release 0.3 is running
+    # Release 0.3, which may still be running, wrote no file.
+    if not tables and (saved := last_start.import_agent(directory, print_finding)):
         tables["agents"] = {"scout": {}}
         local = {"scout": saved}
     for name, agent in local.items():
-        for_bridge = agents.read_bridge_settings(tables["agents"][name])
+        for_bridge = toml_text.pick(tables["agents"][name], agents.BRIDGE_KEYS)
         tables["agents"][name] = agents.describe_agent(agent) | for_bridge
     return tables
 

@@ -15,16 +15,16 @@ from corral.backup.paths import DEPLOYMENT
 from corral.backup.restore import RestoreRun, verify_backup
 from corral.core import files
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
-from corral.local import stores
 from corral.local.backups import relocation
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.backups.outside import list_unusable
-from corral.local.config.file import FILE_NAME
+from corral.local.config.read import FILE_NAME
 from corral.local.servers import folder_names
 from corral.local.servers.postgres import choose_postgres
 from corral.local.servers.redis import check_socket_path, write_private
 from corral.local.stack import lifecycle, location
 from corral.local.stack.bridge import create_databases
+from corral.local.starting import stores
 
 Tell = Callable[[str], None]
 

@@ -1,1 +1,14 @@
-"""`corral.toml`, which describes a deployment of `corral up`."""
+"""`corral.toml`, which describes a deployment, and the pipeline that applies flags to it.
+
+    corral.toml, earlier starts -> read -> patch -> check -> write -> start
+                                             ^        |
+                                   flags, as edits    +-> findings, which the command prints
+
+read   Find the file, and what earlier starts of any release have left.
+patch  Apply the edits to its tables. The result is a `Configuration`.
+check  Yield findings about that result. A check neither prints nor writes.
+write  Store what the next start needs, under the deployment's lock.
+
+Nothing here prints. The other steps pass their findings to the command's `report`, and a mistake
+that stops the command is an exception. `corral.local.starting.options` runs the first three steps.
+"""

@@ -13,42 +13,40 @@ from pathlib import Path
 from typing import Any, Final, get_args
 
 from pydantic import BaseModel, ConfigDict
+from pydantic.dataclasses import dataclass
+from pydantic.fields import FieldInfo
 
 from corral.bridge.settings import AgentSettings
 from corral.core.errors import ConfigError
 from corral.cowboy import presets, strictjson
-from corral.cowboy.config import McpServer, Runner, SourceConfig, Text
+from corral.cowboy.config import McpServer, Runner, SourceConfig
 from corral.local.config.expanded_presets import find_preset, fold_preset, is_complete, read_preset
 from corral.local.config.paths import locate, locate_command
+from corral.local.config.toml_text import omit, pick
 from corral.local.stack import own_agent
+from corral.local.stack.agent_settings import (
+    ISOLATION_KEYS,
+    SANDBOX_KEYS,
+    SANDBOX_LISTS,
+    IsolationSettings,
+    SandboxSettings,
+    VariableSettings,
+)
 from corral.local.stack.own_agent import Chat, OwnAgent
 from corral.local.stack.topology import render_source
 from corral.local.tools import installations
 from corral.runner.network.hosts import parse_entry
 
 
-class LocalKeys(BaseModel):
-    """The keys that only `corral up` has. They are named like its flags."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
+@dataclass(frozen=True, kw_only=True, config=ConfigDict(strict=True))
+class LocalKeys(IsolationSettings, SandboxSettings, VariableSettings):
+    """The keys that only `corral up` has."""
 
     preset: str | None = None
     model_url: str | None = None
     model: str | None = None
     system: str | None = None
     working_directory: str | None = None
-    env: tuple[str, ...] = ()
-    env_files: tuple[str, ...] = ()
-    sandbox: bool = False
-    sandbox_instructions: bool = False
-    sandbox_readable: tuple[Text, ...] = ()
-    sandbox_writable: tuple[Text, ...] = ()
-    sandbox_tools: tuple[Text, ...] = ()
-    sandbox_variables: dict[str, Text] = {}
-    isolate: bool = False
-    allowed_hosts: tuple[str, ...] = ()
-    ask_for_hosts: bool = True
-    owner: str = ""
 
     @property
     def chat(self) -> Chat | None:
@@ -61,7 +59,8 @@ RUNNERS: Final[Mapping[str, type[BaseModel]]] = {
     get_args(model.model_fields["kind"].annotation)[0]: model for model in get_args(Runner)
 }
 _DERIVED: Final = {"stream", "outbox", "group", "consumer", "runner"}
-LOCAL_KEYS: Final = frozenset(LocalKeys.model_fields)
+LOCAL_FIELDS: Final[Mapping[str, FieldInfo]] = vars(LocalKeys)["__pydantic_fields__"]
+LOCAL_KEYS: Final = frozenset(LOCAL_FIELDS)
 RUNNER_KEYS: Final = frozenset(key for model in RUNNERS.values() for key in model.model_fields)
 SOURCE_KEYS: Final = frozenset(SourceConfig.model_fields.keys() - _DERIVED)
 BRIDGE_KEYS: Final = frozenset(AgentSettings.model_fields)
@@ -89,6 +88,13 @@ def read_kind(table: Mapping[str, Any]) -> str:
     return str(table.get("kind", default))
 
 
+def list_kinds(key: str) -> list[str]:
+    """Return the kinds of runner whose agents can have this key."""
+    if key in LOCAL_KEYS or key not in RUNNER_KEYS:
+        return list(RUNNERS)
+    return [kind for kind, model in RUNNERS.items() if key in model.model_fields]
+
+
 def list_inapplicable_keys(table: Mapping[str, Any]) -> list[str]:
     """Return the keys that only another kind of program has."""
     foreign = RUNNER_KEYS - LOCAL_KEYS - set(RUNNERS[read_kind(table)].model_fields)
@@ -97,23 +103,19 @@ def list_inapplicable_keys(table: Mapping[str, Any]) -> list[str]:
     return [key for key in table if key in foreign]
 
 
-def read_bridge_settings(table: Mapping[str, Any]) -> dict[str, Any]:
-    return _select(table, BRIDGE_KEYS)
-
-
 def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) -> OwnAgent:
     """Read an agent that runs here. Raises `ConfigError`, which begins with the key."""
     if isinstance(table.get("sandbox_tools"), bool):
         raise ConfigError("sandbox_tools: is a list of paths, which --sandbox-tools --save writes")
-    local = strictjson.parse(LocalKeys, _to_json(_select(table, LOCAL_KEYS)))
+    local = strictjson.parse(LocalKeys, _to_json(pick(table, LOCAL_KEYS)))
     if any("=" in name for name in local.env):
         raise ConfigError("env: takes names, not NAME=value; put values in a file of env_files")
     directory = locate(local.working_directory or str(default_directory), folder)
-    runner = _read_runner(_select(table, RUNNER_KEYS - LOCAL_KEYS), local, folder)
+    runner = _read_runner(pick(table, RUNNER_KEYS - LOCAL_KEYS), local, folder)
     if runner["kind"] == "acp":
         runner["working_directory"] = directory
     strictjson.parse(RUNNERS[runner["kind"]], _to_json(runner))
-    source = _select(table, SOURCE_KEYS)
+    source = pick(table, SOURCE_KEYS)
     defaults = render_source("agent", "a2a")
     strictjson.parse(SourceConfig, _to_json(defaults | source | {"runner": runner}))
     env_files = [locate(file, folder) for file in local.env_files]
@@ -131,13 +133,15 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
         raise ConfigError("sandbox: must be true for sandbox_instructions")
     if local.sandbox_variables.keys() - installations.VARIABLES:
         raise ConfigError(f"sandbox_variables: takes only {', '.join(installations.VARIABLES)}")
-    agent = OwnAgent(runner, directory, list(local.env), env_files, source=source, chat=local.chat)
+    agent = OwnAgent(
+        runner, directory, env=list(local.env), env_files=env_files, source=source, chat=local.chat
+    )
     for project, variable in agent.token_variables.items():
         if not local.isolate:
             raise ConfigError(f"projects.{project}.token_env: needs isolate = true, or --isolate")
         if variable in (*runner.get("environment", ()), *own_agent.INHERITED):
             raise ConfigError(f"projects.{project}.token_env: the agent itself gets {variable}")
-    return replace(agent, **read_sandbox_keys(table, folder))
+    return replace(agent, **_read_sandbox_keys(table, local, folder))
 
 
 def has_sandbox(table: Mapping[str, Any]) -> bool:
@@ -147,7 +151,7 @@ def has_sandbox(table: Mapping[str, Any]) -> bool:
 def _check_isolation(table: Mapping[str, Any], local: LocalKeys) -> None:
     if local.isolate and table.get("sandbox") is False:
         raise ConfigError("isolate: needs the sandbox; remove sandbox = false")
-    if table.keys() & own_agent.ISOLATION_KEYS and "isolate" not in table:
+    if table.keys() & ISOLATION_KEYS and "isolate" not in table:
         raise ConfigError("isolate: must be true for allowed_hosts, ask_for_hosts and owner")
     if local.owner and not re.fullmatch(r"@[^\s:*]+:[^\s*]+", local.owner):
         raise ConfigError("owner: must be a Matrix id, such as @alice:example.org")
@@ -159,22 +163,16 @@ def _check_isolation(table: Mapping[str, Any], local: LocalKeys) -> None:
             )
 
 
-def read_sandbox_keys(table: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+def _read_sandbox_keys(table: Mapping[str, Any], local: LocalKeys, folder: Path) -> dict[str, Any]:
     """Return a valid table's settings as fields of `OwnAgent`."""
     if not has_sandbox(table):
         return {}
-    fields: dict[str, Any] = {
-        "sandbox": True,
-        "sandbox_instructions": bool(table.get("sandbox_instructions")),
-        "sandbox_variables": {
-            name: locate(path, folder) for name, path in table.get("sandbox_variables", {}).items()
-        },
-    }
-    for key in (*own_agent.SANDBOX_LISTS, "sandbox_tools"):
+    fields = pick(table, SANDBOX_KEYS) | {"sandbox": True}
+    for key in (*SANDBOX_LISTS, "sandbox_tools"):
         fields[key] = [locate(path, folder) for path in table.get(key, ())]
-    if table.get("isolate"):
-        fields |= _select(table, own_agent.ISOLATION_KEYS)
-    return fields
+    variables = local.sandbox_variables.items()
+    fields["sandbox_variables"] = {name: locate(path, folder) for name, path in variables}
+    return fields if local.isolate else omit(fields, ISOLATION_KEYS)
 
 
 def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[str, Any]:
@@ -198,8 +196,7 @@ def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[
         raise ConfigError(f"kind: must be one of {', '.join(RUNNERS)}")
     for key in given:
         if key not in RUNNERS[runner["kind"]].model_fields:
-            kind = next(kind for kind, model in RUNNERS.items() if key in model.model_fields)
-            raise ConfigError(f'{key}: needs kind = "{kind}"')
+            raise ConfigError(f'{key}: needs kind = "{list_kinds(key)[0]}"')
     return _locate_programs(runner, folder)
 
 
@@ -261,27 +258,11 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
     if (preset := find_preset(table)) and is_complete(table, preset):
         table = fold_preset(table, preset)
     table["working_directory"] = agent.directory
-    optional = {
-        "env": list(agent.env),
-        "env_files": list(agent.env_files),
-        "late_output": agent.late_output,
-        "sandbox": agent.sandbox,
-        "sandbox_instructions": agent.sandbox_instructions,
-        "sandbox_readable": list(agent.sandbox_readable),
-        "sandbox_writable": list(agent.sandbox_writable),
-        "sandbox_tools": list(agent.sandbox_tools),
-        "sandbox_variables": dict(agent.sandbox_variables),
-        "isolate": agent.isolate,
-        "allowed_hosts": list(agent.allowed_hosts),
-        "owner": agent.owner,
-    }
-    if not agent.ask_for_hosts:
-        table["ask_for_hosts"] = False
-    return table | dict(agent.source) | {key: value for key, value in optional.items() if value}
-
-
-def _select(table: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
-    return {key: value for key, value in table.items() if key in keys}
+    settings = own_agent.collect_settings(agent)
+    defaults = own_agent.collect_settings(OwnAgent({}, ""))
+    changed = {key: value for key, value in settings.items() if value != defaults[key]}
+    turned_off = {key: value for key, value in changed.items() if value is False}
+    return table | turned_off | dict(agent.source) | changed
 
 
 def _to_json(table: Mapping[str, Any]) -> str:

@@ -1,6 +1,5 @@
-"""A deployment of agents and their gateway, without a bridge: its flags and its rules."""
+"""A deployment of agents and their gateway, without a bridge: its rules."""
 
-import argparse
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -8,36 +7,26 @@ from typing import Any, Final
 from corral.core.errors import ConfigError, UsageError
 from corral.gateway.certificates import load_context
 from corral.local.config import agents
+from corral.local.config.edits import Patch, Target
 from corral.local.config.toml_text import Tables
 
 KEY: Final = "agents_only"
 _ELSEWHERE: Final = f"with {KEY}, this belongs in the corral.toml on the bridge's machine"
 
 
-def add_options(parser: argparse.ArgumentParser) -> None:
-    add = parser.add_argument_group("for a bridge on another machine").add_argument
-    add("--agents-only", action="store_true", help="run only the agents and their gateway")
-    add("--listen", metavar="ADDRESS:PORT", help="accept the bridge there, such as 0.0.0.0:8443")
-    add(
-        "--tls",
-        action=argparse.BooleanOptionalAction,
-        help="on by default; --no-tls is for a private network",
-    )
-
-
 def is_set(tables: Mapping[str, Any]) -> bool:
     return tables.get(KEY) is True
 
 
-def apply_flags(tables: Tables, given: argparse.Namespace) -> None:
-    flags = {key: getattr(given, key, None) for key in ("listen", "tls")}
-    settings = {key: value for key, value in flags.items() if value is not None}
-    if getattr(given, KEY, False):
-        tables[KEY] = True
-    elif settings:
+def patch_gateway(tables: Tables, patch: Patch) -> Tables:
+    settings = patch.read(Target.GATEWAY)
+    if settings and not patch.agents_only:
         raise UsageError("--listen, --tls and --no-tls need --agents-only")
+    if patch.agents_only:
+        tables = tables | {KEY: True}
     if settings:
-        tables.setdefault("gateway", {}).update(settings)
+        tables["gateway"] = tables.get("gateway", {}) | settings
+    return tables
 
 
 def check_tables(tables: Tables) -> None:

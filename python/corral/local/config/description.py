@@ -14,7 +14,7 @@ from corral.core.times.recurrence import find_local_zone
 from corral.gateway.settings import GatewaySettings
 from corral.local.config import accounts, agents, agents_only
 from corral.local.config.paths import locate_files
-from corral.local.config.toml_text import Tables
+from corral.local.config.toml_text import Tables, pick
 from corral.local.stack import agent_host
 from corral.local.stack.bridge import AGENT_NAME as ECHO
 from corral.local.stack.bridge import PERSON, SERVER_NAME, room_alias
@@ -30,6 +30,7 @@ WORK_FOLDER: Final = "work"
 CATCH_UP_INTERVAL_S: Final = 15  # the stack's default suits tests, which kill Synapse
 
 BRIDGE_DEFAULTS: Final[Mapping[str, Any]] = {
+    "merge_messages": True,
     "order": "conversation",
     "agent_share": 0.75,
     "encryption": True,
@@ -178,7 +179,24 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
     _check_agents_exist(declared, [*names, *description.demo_agents])
     _name_typed_passwords(description, directory)
     _validate_services(description)
+    _check_issue_owners(description)
     return description
+
+
+def _check_issue_owners(description: Description) -> None:
+    """Refuse an `issue_label` whose tasks would run for nobody."""
+    for name, agent in description.agents.items():
+        lists = description.list_allowed(name)
+        closed = [senders for senders in lists if "*" not in "".join(senders)]
+        has_default = not lists or (closed and len(set.intersection(*closed)) == 1)
+        for project, settings in agent.runner.get("projects", {}).items():
+            key = f"agents.{name}.projects.{project}.issue_owner"
+            owner = settings.get("issue_owner")
+            if settings.get("issue_label") and not (owner or has_default):
+                problem = "must be set, because several people may use the agent"
+                raise ConfigError(f"{key}: {problem}", hint="or add --issue-owner USER")
+            if owner and any(owner not in senders for senders in closed):
+                raise ConfigError(f"{key}: {owner} may not use the agent")
 
 
 def read_local_agents(tables: Tables, folder: Path, directory: Path) -> dict[str, OwnAgent]:
@@ -250,7 +268,7 @@ def _read_bridge_settings(tables: Tables, default_agent: str) -> dict[str, Any]:
             entry = _apply_defaults(defaults, table)
             settings.setdefault(key, {})[name] = entry
     for name, table in tables.get("agents", {}).items():
-        if entry := agents.read_bridge_settings(table):
+        if entry := pick(table, agents.BRIDGE_KEYS):
             settings.setdefault("agents", {})[name] = entry
     return settings
 

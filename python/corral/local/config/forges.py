@@ -6,8 +6,9 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from corral.core.diagnosis.findings import Finding
 from corral.local.config import key_copies
-from corral.local.notes import print_warning
+from corral.local.stack.findings import warn
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.forge import tokens
 from corral.runner.sandbox.layout import is_within
@@ -60,7 +61,7 @@ def search_tokens(agent: OwnAgent) -> key_copies.Search:
     return key_copies.search_copies(plan, sought, files)
 
 
-def warn_of_other_readers(name: str, agents: Mapping[str, OwnAgent]) -> None:
+def check_other_readers(name: str, agents: Mapping[str, OwnAgent]) -> Iterator[Finding]:
     """Name each other agent that can get one of this agent's tokens."""
     for project, forge in agents[name].forges.items():
         token = tokens.read_token(forge, agents[name].collect_variables())
@@ -68,6 +69,6 @@ def warn_of_other_readers(name: str, agents: Mapping[str, OwnAgent]) -> None:
             visible = tokens.remove_tokens(agent.forges, agent.collect_variables())
             warning = f"the agent {other} can read the token of {project}"
             if any(token in value for value in visible.values()):
-                print_warning(warning, "remove it from that agent's env or env_files")
+                yield warn(warning, "remove it from that agent's env or env_files")
             elif not (agent.sandbox or agent.is_chat) and "command" in agent.runner:
-                print_warning(warning, "give that agent a sandbox")
+                yield warn(warning, "give that agent a sandbox")

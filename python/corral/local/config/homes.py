@@ -1,4 +1,4 @@
-"""Plan the homes of an agent's users, record its owner once, and say what they still share."""
+"""Plan the homes of an agent's users, choose its owner once, and say what they still share."""
 
 import contextlib
 import os
@@ -8,31 +8,22 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core import files
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import CorralError
 from corral.core.shapes import parse_object
 from corral.core.sqlfiles import load_sql
 from corral.gateway import domain
-from corral.local import shared_identity
-from corral.local.briefing import Briefing
-from corral.local.config import accounts
+from corral.local.config import accounts, credentials
 from corral.local.config.description import USER, Description
-from corral.local.notes import print_note
+from corral.local.config.mode_warnings import select_jobs
 from corral.local.stack import invitations
 from corral.local.stack.bridge import PERSON
+from corral.local.stack.findings import brief, warn
 from corral.local.stack.gateway import CLIENT
-from corral.local.stack.location import PEOPLE_SUFFIX
+from corral.local.stack.location import HOMES_FOLDER, PEOPLE_SUFFIX
 from corral.local.stack.own_agent import OwnAgent
-from corral.runner.network.plan import LOGIN_SUFFIX
-from corral.runner.planning.owners import (
-    RECORD_FILE,
-    Record,
-    find_scripts,
-    read_record,
-    write_record,
-)
+from corral.runner.planning.owners import RECORD_FILE, Record, find_scripts, read_record
 from corral.runner.sandbox.confinement import HomesPlan, SandboxPlan
-from corral.runner.storage.directories import make_private
 
 SQL: Final = load_sql("corral.local", "sql/homes.sql")
 SET_ASIDE: Final = "earlier"  # the home that several people could write
@@ -40,9 +31,9 @@ _SAY: Final = "say"  # the client, context and channel of `corral say`
 
 
 def add_homes(name: str, agent: OwnAgent, described: Description, directory: Path) -> OwnAgent:
-    """Nothing is written. Raises `CorralError`."""
+    """Raises `CorralError`."""
     plan = agent.plan_sandbox()
-    folder = plan.home.with_suffix(PEOPLE_SUFFIX)
+    folder = locate_people(name, directory)
     proposed = agent.owner or _find_first_person(name, described)
     record = read_record(folder) or _examine_past(name, plan, proposed, described, directory)
     earlier = [folder / SET_ASIDE if record.was_shared else plan.home]
@@ -60,37 +51,34 @@ def add_homes(name: str, agent: OwnAgent, described: Description, directory: Pat
     return replace(agent, sandbox_plan=replace(plan, homes=homes))
 
 
-def store_homes(name: str, plan: SandboxPlan, homes: HomesPlan) -> None:
-    """The record is written last, so the next start repeats this after a kill."""
-    aside = homes.folder / SET_ASIDE
-    record = Record(homes.owner, aside in homes.earlier, plan.user_home in homes.earlier)
-    stored = read_record(homes.folder)
-    make_private(homes.folder)
-    if stored is None and record.was_shared:
-        if not aside.exists():
-            plan.home.rename(aside)
-        plan.home.with_suffix(LOGIN_SUFFIX).unlink(missing_ok=True)
-        for target in (plan.home, homes.common):
-            shared_identity.copy_identity(plan, aside, target)
-        files.sync_folder(plan.home.parent)
-        print_note(
-            f"several people could write {name}'s home, so nobody inherits it; it is in {aside}",
-            "The presets' conversations take their sessions along. Repeat any login.",
-            f"Check {plan.workplaces[0]} for settings and hooks that others have left.",
-        )
-    elif stored is None:
-        shared_identity.copy_identity(plan, plan.home, homes.common)
-    if stored != record:
-        write_record(homes.folder, record)
+def locate_people(name: str, directory: Path) -> Path:
+    return (directory / HOMES_FOLDER / name).with_suffix(PEOPLE_SUFFIX)
 
 
-def announce_homes(
-    name: str,
-    agent: OwnAgent,
-    homes: HomesPlan,
-    bridge: Mapping[str, Any],
-    briefing: Briefing | None = None,
-) -> None:
+def check_sharing(name: str, described: Description, directory: Path) -> Iterator[Finding]:
+    agent = described.agents[name]
+    admits_several = _admits_several(described.list_allowed(name))
+    if admits_several or described.agents_only:  # where another machine admits people
+        yield from credentials.check_subscription(name, agent)
+    if agent.homes:
+        yield _explain_homes(name, agent, agent.homes, described.bridge or {})
+    elif (folder := locate_people(name, directory)).exists():
+        warning = f"{name} has no sandbox, so its users leave their homes and sessions in {folder}"
+        hint = "any of them can have it read those; --isolate keeps them apart"
+        yield warn(warning, hint)
+    elif agent.runner["kind"] == "acp" and admits_several:
+        warning = f"{name}'s users can read and influence each other's work and approvals"
+        yield warn(warning, "--isolate keeps them apart")
+
+
+def _admits_several(lists: list[set[str]]) -> bool:
+    """Without any list, the homeserver is the local one, which starts with one account."""
+    return bool(lists) and all(len(users) > 1 or "*" in "".join(users) for users in lists)
+
+
+def _explain_homes(
+    name: str, agent: OwnAgent, homes: HomesPlan, bridge: Mapping[str, Any]
+) -> Finding:
     owner = homes.owner or f"`corral say`; agents.{name}.owner can name a person"
     details = [f"{agent.directory} and any saved login serve only {owner}."]
     lines = []
@@ -101,14 +89,13 @@ def announce_homes(
         lines.append(f"All can write, and so influence each other through: {paths}.")
     if homes.scripts:
         lines.append(f"All use, and the owner's chats can change: {', '.join(homes.scripts)}.")
-    for hook, settings in _list_hooks(name, bridge):
+    for hook, settings in select_jobs(bridge, "webhook", name).items():
         if not settings.get("isolated", True):
             room = settings.get("room")
             lines.append(f"The webhook {hook} shares the conversation and the home of {room}.")
     if not agent.isolate:
         details.append("The homes stay apart, although isolate is now off.")
-    briefing = briefing or Briefing()
-    briefing.explain(f"{name} has a home for each person, group room and webhook", details, lines)
+    return brief(f"{name} has a home for each person, group room and webhook", details, lines)
 
 
 def _find_first_person(name: str, described: Description) -> str:
@@ -139,7 +126,8 @@ def _examine_past(
     users = set(min(lists, key=lambda allowed: len(allowed - {owner}), default=()))
     for state in states:
         users.update(_list_users(state))
-    has_others = bool(users - {owner, PERSON, ""} or _list_hooks(name, described.bridge or {}))
+    hooks = select_jobs(described.bridge or {}, "webhook", name)
+    has_others = bool(users - {owner, PERSON, ""} or hooks)
     has_moved = (plan.home.with_suffix(PEOPLE_SUFFIX) / SET_ASIDE).exists()
     return Record(
         owner,
@@ -160,8 +148,3 @@ def _list_users(state: Path) -> Iterator[str]:
                 yield os.fsdecode(sender or "")
     except (OSError, sqlite3.Error):
         yield "*"
-
-
-def _list_hooks(name: str, bridge: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]]:
-    hooks = bridge.get("webhooks", {}).items()
-    return [(hook, settings) for hook, settings in hooks if settings.get("agent") == name]

@@ -3,27 +3,23 @@
 import contextlib
 import os
 import re
-import shlex
-import time
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from corral.core.diagnosis.findings import Finding, warning
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import CorralError
 from corral.core.http import proxies
 from corral.local import hints
-from corral.local.briefing import Briefing
 from corral.local.config import forges, key_copies
-from corral.local.notes import print_warning
+from corral.local.stack.findings import Report, brief, warn
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
 from corral.runner.forge import tokens
 from corral.runner.forge.remotes import FORK_HINT, describe_fork
-from corral.runner.network import apis, placeholders, refusals, relays
+from corral.runner.network import apis, placeholders, relays
 from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries
-from corral.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
+from corral.runner.network.plan import NetworkPlan
 from corral.runner.planning import git_servers
 from corral.runner.planning.forges import add_forges
 from corral.runner.planning.networks import close_network
@@ -34,11 +30,13 @@ from corral.runner.vendors.providers import HEADER_LISTS, PLACEHOLDER, PROVIDERS
 from corral.runner.vendors.registry import VENDORS
 
 
-def add_network(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> OwnAgent:
+def add_network(
+    name: str, agent: OwnAgent, plans: Sequence[SandboxPlan], report: Report
+) -> OwnAgent:
     """`plans` are those of all sandboxes in the deployment."""
     sandboxes = [Sandbox(other) for other in plans]
     plan = add_forges(agent.plan_sandbox(), agent.runner.get("projects", {}), sandboxes)
-    servers = _list_git_servers(name, replace(agent, sandbox_plan=plan), sandboxes)
+    servers = _list_git_servers(name, replace(agent, sandbox_plan=plan), sandboxes, report)
     given = NetworkPlan(
         records=plan.home,
         hosts=tuple(agent.allowed_hosts),
@@ -48,7 +46,9 @@ def add_network(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> Own
     return replace(agent, sandbox_plan=plan)
 
 
-def _list_git_servers(name: str, agent: OwnAgent, sandboxes: Sequence[Sandbox]) -> list[Host]:
+def _list_git_servers(
+    name: str, agent: OwnAgent, sandboxes: Sequence[Sandbox], report: Report
+) -> list[Host]:
     variables = Sandbox(agent.plan_sandbox()).adapt_for_outside(os.environ)
     listed = parse_entries(agent.allowed_hosts)
     trusted = []
@@ -60,17 +60,14 @@ def _list_git_servers(name: str, agent: OwnAgent, sandboxes: Sequence[Sandbox]) 
             if not git_servers.is_changeable(path, variables, sandboxes):
                 trusted += servers
             elif missing := [str(server) for server in servers if server not in listed]:
-                print_warning(
-                    f"an agent can change the remotes of {project}, so {name} does not "
-                    f"get {', '.join(missing)} from them; if that is right, use --add --allow-host"
-                )
+                risk = f"an agent can change the remotes of {project}"
+                result = f"{name} does not get {', '.join(missing)} from them"
+                report(warn(f"{risk}, so {result}; if that is right, use --add --allow-host"))
     return trusted
 
 
-def announce_limits(
-    name: str, agent: OwnAgent, directory: Path, briefing: Briefing | None = None
-) -> None:
-    """Print what an isolated agent can reach and read. Raises `ConfigError`."""
+def explain_limits(name: str, agent: OwnAgent, directory: Path) -> Iterator[Finding]:
+    """Say what an isolated agent can reach and read. Raises `ConfigError`."""
     plan = agent.sandbox_plan
     if plan is None or plan.network is None:
         return
@@ -101,13 +98,10 @@ def announce_limits(
     warnings += _describe_follow_ups(agent)
     known = (*reach.allowed, *reach.closed)
     if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):
-        command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
-        warnings.append(
-            f"It has no key. To let it reach its vendor with a login: {command} --login"
-        )
+        command = f"{hints.sandbox(directory, name)} --login"
+        warnings.append(f"It has no key. To let it reach its vendor with a login: {command}")
     warnings += _describe_exposure(agent, reach, variables)
-    briefing = briefing or Briefing()
-    briefing.explain(f"{name} is isolated", lines, warnings)
+    yield brief(f"{name} is isolated", lines, warnings)
 
 
 def _describe_follow_ups(agent: OwnAgent) -> Iterator[str]:
@@ -116,6 +110,12 @@ def _describe_follow_ups(agent: OwnAgent) -> Iterator[str]:
             yield (
                 f"It fixes its pull requests by itself, so everybody who may write "
                 f"{forge.repository} can steer it and spend money, whatever --allow says."
+            )
+        if label := agent.runner["projects"][project].get("issue_label"):
+            yield (
+                f"It does the issues with the label {label}, so everybody who may write "
+                f"{forge.repository} can give it work and spend money, whatever --allow says. "
+                "unprompted_budget limits that."
             )
 
 
@@ -171,17 +171,3 @@ def _list_readable_secrets(
     for name, server in agent.runner.get("mcp_servers", {}).items():
         if mcp.list_server_secrets(server) or Secrets({}, settings=server).longest_bytes:
             yield f"the secrets of the MCP server {name}"
-
-
-def check_refusals(name: str, plan: SandboxPlan) -> list[Finding]:
-    if plan.network is None:
-        return []
-    log = plan.network.records.with_suffix(REFUSALS_SUFFIX)
-    allowed = parse_entries(plan.network.hosts)
-    refused = refusals.read_refusals(log, time.time() - refusals.REPORTED_S)
-    counts = Counter(refusals.shorten_host(host) for host in refused if host not in allowed)
-    if not counts:
-        return []
-    top = ", ".join(f"{host} ({count})" for host, count in counts.most_common(refusals.SHOWN_MAX))
-    hint = f"to allow a host, add it to agents.{name}.allowed_hosts, and restart"
-    return [warning(f"egress {name}", "egress_denied", f"denied in 24 hours: {top}", hint)]

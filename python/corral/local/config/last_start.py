@@ -1,10 +1,9 @@
 """Import what earlier starts, of any release, left in a deployment's folder.
 
-No other module takes a setting from a generated file or a marker.
+No other module takes a setting from a generated file.
 """
 
 import os
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -13,21 +12,20 @@ from corral.core.errors import ConfigError
 from corral.local.config import agents_only
 from corral.local.config.accounts import list_accounts
 from corral.local.config.agents import PROGRAM_KEYS, describe_agent
-from corral.local.config.description import Description, needs_bridge
+from corral.local.config.description import needs_bridge
 from corral.local.config.expanded_presets import find_preset, fold_preset, read_preset
 from corral.local.config.toml_text import Tables
-from corral.local.notes import print_note
 from corral.local.servers import config_files
 from corral.local.stack.bridge import AGENT_NAME as ECHO
+from corral.local.stack.findings import Report, note
 from corral.local.stack.own_agent import FILE_NAME, SYSTEM_OPTION, Chat, OwnAgent
-from corral.local.unit_file import find_service
+from corral.local.stack.unit_file import find_service
 
 BRIDGE_FILE: Final = "bridge.json"
 SYNAPSE_FILE: Final = "synapse/homeserver.json"
-REGISTRATION_CLOSED: Final = "registration-closed"  # exists once it has run as a service
 
 
-def import_agent(directory: Path) -> OwnAgent | None:
+def import_agent(directory: Path, report: Report) -> OwnAgent | None:
     """Read `agent.json`, which a person or an earlier release may have changed or deleted."""
     path = directory / FILE_NAME
     if not os.access(path, os.F_OK):
@@ -44,7 +42,7 @@ def import_agent(directory: Path) -> OwnAgent | None:
         for key in ("shared_memory", "turn_timeout_s", "approval_timeout_s"):
             agent.runner.setdefault(key, preset[key])
     if directory != find_service():  # where a start without flags is the rule
-        print_note(f"using the saved agent {program!r}; delete {path} to reset it")
+        report(note(f"using the saved agent {program!r}; delete {path} to reset it"))
     match agent.runner["command"]:  # earlier releases refuse a file with another key
         case [_, "-IS", _, "--url", url, "--model", model, *rest] if agent.is_chat:
             system = "".join(rest).removeprefix(SYSTEM_OPTION)
@@ -53,13 +51,13 @@ def import_agent(directory: Path) -> OwnAgent | None:
     return agent
 
 
-def import_agent_table(directory: Path, generated: Tables) -> Tables:
+def import_agent_table(directory: Path, generated: Tables, report: Report) -> Tables:
     """Return the last agent's table, which is empty if there is no agent.
 
     `agent.json` has a preset's values of that time, so it counts only if it may differ from the
     `generated` table in `corral.toml`.
     """
-    agent = import_agent(directory)
+    agent = import_agent(directory, report)
     if agent is None:
         return {}
     table = {key: value for key, value in generated.items() if key in PROGRAM_KEYS}
@@ -79,20 +77,6 @@ def import_tables(directory: Path) -> Tables:
     if find_synapse_database(directory) == "postgres":
         tables["synapse_database"] = "postgres"
     return tables | {"bridge": {}}
-
-
-def import_defaults(described: Description, directory: Path) -> Description:
-    """Fill in what the tables leave open. Only a new deployment starts to merge messages."""
-    bridge = config_files.read_last(directory / BRIDGE_FILE)
-    merges = not bridge or bool(bridge.get("merge_messages"))
-    is_closed = os.access(directory / REGISTRATION_CLOSED, os.F_OK)
-    synapse_defaults = {"enable_registration": False} if is_closed else {}
-    return replace(
-        described,
-        bridge={"merge_messages": merges, **(described.bridge or {})},
-        synapse=synapse_defaults | dict(described.synapse),
-        synapse_database=described.synapse_database or find_synapse_database(directory),
-    )
 
 
 def list_last_accounts(directory: Path) -> dict[str, str]:

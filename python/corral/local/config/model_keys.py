@@ -8,12 +8,13 @@ from pathlib import Path
 
 from corral.core.env_files import read_env_file
 from corral.core.errors import CorralError
-from corral.local import unit_file
 from corral.local.config import description
+from corral.local.config.edits import Patch
 from corral.local.config.hand_edits import FlagLists, find_list
 from corral.local.config.paths import locate
 from corral.local.config.toml_text import Tables
-from corral.local.notes import print_note
+from corral.local.stack import unit_file
+from corral.local.stack.findings import note
 from corral.local.stack.location import HOMES_FOLDER
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.vendors.default import Vendor
@@ -21,13 +22,13 @@ from corral.runner.vendors.providers import find_key_provider, select_variables
 from corral.runner.vendors.registry import find_command_vendor, find_vendor
 
 
-def keep_only_keys(
-    old: Tables, new: Tables, record: FlagLists, path: Path, directory: Path
-) -> None:
-    """Put such entries back into the `new` tables of the file at `path`.
+def keep_only_keys(old: Tables, new: Tables, record: FlagLists, patch: Patch) -> None:
+    """Put such entries back into the `new` tables.
 
     They stay in the flags' `record`, so that a later flag with another key replaces them.
     """
+    path = patch.path
+    directory = patch.directory
     values = unit_file.read_variables(directory)
     values |= {name: value for name, value in os.environ.items() if value}
     for name, agent in description.read_local_agents(new, path.parent, directory).items():
@@ -50,10 +51,8 @@ def keep_only_keys(
             setting = f"agents.{name}.{key}"
             table[key] = [*entries, *table.get(key, ())]
             record[setting] = [*entries, *record.get(setting, ())]
-            print_note(
-                f"{setting} keeps {', '.join(entries)}, because its model may have no other key; "
-                f"to remove an entry, edit {path}"
-            )
+            kept = f"{setting} keeps {', '.join(entries)}, because its model may have no other key"
+            patch.report(note(f"{kept}; to remove an entry, edit {path}"))
 
 
 def read_env_files(*paths: str) -> dict[str, str]:

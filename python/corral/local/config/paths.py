@@ -4,7 +4,7 @@ In `corral.toml` they are relative to the file's folder, and in a flag to the cu
 """
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,6 +14,10 @@ _KEYS: Final = ("avatar", "log_config", "watched_disks")
 
 def locate(path: str | Path, folder: Path = Path()) -> str:
     return str((folder / os.path.expanduser(path)).absolute())  # noqa: PTH111  never raises
+
+
+def resolve_all(paths: Iterable[str | Path]) -> list[Path]:
+    return [Path(os.path.realpath(path)) for path in paths]
 
 
 def locate_command(command: list[Any], folder: Path = Path()) -> list[Any]:

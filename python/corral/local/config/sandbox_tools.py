@@ -1,15 +1,16 @@
-"""`--sandbox-tools`: write the user's tools into an agent's table, and print what that shows."""
+"""`--sandbox-tools`: write the user's tools into an agent's table, and say what that shows."""
 
 import os
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from corral.core.text import printable
+from corral.core.diagnosis.findings import Finding
 from corral.local.config import sandboxes
+from corral.local.config.paths import resolve_all
 from corral.local.config.toml_text import Tables
 from corral.local.stack import location
-from corral.local.stack.own_agent import TOOL_KEYS, OwnAgent
+from corral.local.stack.findings import note
+from corral.local.stack.own_agent import OwnAgent
 from corral.local.tools.discovery import Tools, find_tools
 from corral.local.tools.visibility import format_names
 from corral.runner.sandbox.confinement import SYSTEM
@@ -21,22 +22,20 @@ def add_tools(
     agents: Iterable[OwnAgent],
     untrusted: Iterable[Path],
     readable: Iterable[str] = (),
-) -> None:
+) -> Finding:
     """Replace the table's tools with those on this process's PATH, outside `untrusted`.
 
-    `readable` is what the user shows to this agent.
+    `readable` is what the user shows to this agent. Return a note that lists the tools.
     """
     excluded = [*untrusted, location.find_state_folder(), *sandboxes.list_writable(agents)]
-    real = [Path(os.path.realpath(path)) for path in excluded]
-    tools = find_tools(os.environ.get("PATH", os.defpath), real)
+    tools = find_tools(os.environ.get("PATH", os.defpath), resolve_all(excluded))
     table["sandbox_tools"] = [str(path) for path in tools.paths]
     table["sandbox_variables"] = tools.variables
-    for key in TOOL_KEYS:
+    for key in ("sandbox_tools", "sandbox_variables"):
         if not table[key]:
             del table[key]
-    shown = [Path(os.path.realpath(path)) for path in (*SYSTEM, *tools.paths, *map(Path, readable))]
-    for line in _describe_tools(tools, shown):
-        print(printable(line), file=sys.stderr, flush=True)
+    shown = resolve_all([*SYSTEM, *tools.paths, *readable])
+    return note(*_describe_tools(tools, shown))
 
 
 def _describe_tools(tools: Tools, shown: Sequence[Path]) -> Iterator[str]:
@@ -48,18 +47,18 @@ def _describe_tools(tools: Tools, shown: Sequence[Path]) -> Iterator[str]:
             lacking.setdefault(source, []).append(name)
         if not hidden:
             working.append(name)
-    yield f"up: --sandbox-tools found: {format_names(working) or 'only system programs'}"
+    yield f"--sandbox-tools found: {format_names(working) or 'only system programs'}"
     folders: dict[Path, list[str]] = {}
     for path in tools.paths:
         folders.setdefault(path.parent, []).append(path.name)
     for folder, names in folders.items():
-        yield f"  read-only in {folder}: {', '.join(names)}"
+        yield f"read-only in {folder}: {', '.join(names)}"
     for name, value in tools.variables.items():
-        yield f"  variable {name}={value}"
+        yield f"variable {name}={value}"
     for path in tools.withheld:
-        yield f"  not shown: {path} may hold a secret; if not, add it to sandbox_readable"
+        yield f"not shown: {path} may hold a secret; if not, add it to sandbox_readable"
     for source, names in lacking.items():
         yield (
-            f"  not shown: {source}, the source of {format_names(names)}; to use that, add the "
+            f"not shown: {source}, the source of {format_names(names)}; to use that, add the "
             "folder to sandbox_readable, or pass --add --sandbox-readable"
         )

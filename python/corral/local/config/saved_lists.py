@@ -8,23 +8,35 @@ from typing import Final
 from corral.core.errors import UsageError
 from corral.core.text import printable
 from corral.local import hints
+from corral.local.config.declarations import AGENT_SETTINGS
+from corral.local.config.edits import Patch, Target
 from corral.local.config.hand_edits import FlagLists, find_list
 from corral.local.config.paths import locate
 from corral.local.config.toml_text import Tables
+from corral.local.stack.findings import note
 
 SENDERS: Final = "bridge.allowed_senders"
-_PATH_FLAGS: Final = {
-    "env_files": "--env-file",
-    "sandbox_readable": "--sandbox-readable",
-    "sandbox_writable": "--sandbox-writable",
-}
-_FLAGS: Final = {
-    "allowed_senders": "--allow",
-    "allowed_hosts": "--allow-host",
-    "env": "--env",
-    "modes": "--allow-mode",
-    **_PATH_FLAGS,
-}
+
+
+def collect_lists(name: str, patch: Patch) -> FlagLists:
+    """Return the lists that the edits set, for the agent `name` and for the bridge."""
+    lists = {}
+    for key, value in patch.read(Target.AGENT).items():
+        if key in AGENT_SETTINGS and AGENT_SETTINGS[key].is_list:
+            lists[f"agents.{name}.{key}"] = value
+    if senders := patch.read(Target.ACCOUNT).get("allowed_senders"):
+        lists[SENDERS] = senders
+    return lists
+
+
+def keep_offered_hosts(table: Tables, name: str, recorded: FlagLists, patch: Patch) -> None:
+    """--allow-host replaces the hosts of earlier flags, but none from `corral sandbox`."""
+    setting = f"agents.{name}.allowed_hosts"
+    named = [*recorded.get(setting, []), *table["allowed_hosts"]]
+    if kept := [host for host in find_list(patch.recalled, setting) if host not in named]:
+        table["allowed_hosts"] += kept
+        remedy = f"to remove an entry, edit {patch.path}"
+        patch.report(note(f"{setting} keeps {', '.join(kept)}; {remedy}"))
 
 
 def check_addition(old: Tables, lists: FlagLists, path: Path) -> None:
@@ -61,8 +73,9 @@ def describe_removed(
         restorable = [entry for entry in entries if key != "env" or entry not in deleted]
         if restorable:
             lines.append(f"removed from {setting}: {', '.join(restorable)}")
+        flag = "--allow" if setting == SENDERS else AGENT_SETTINGS[key].flag.name
         for entry in restorable:
-            flags += [_FLAGS[key], entry]
+            flags += [flag, entry]
     if flags:
         words = shlex.join([*command, "--add", *flags])
         lines.append(f"to add that again: {hints.program()} {words}")
@@ -71,6 +84,7 @@ def describe_removed(
 
 def _read_entries(tables: Tables, setting: str, folder: Path) -> list[str]:
     entries = [str(entry) for entry in find_list(tables, setting)]
-    if setting.rpartition(".")[2] in _PATH_FLAGS:
+    declared = AGENT_SETTINGS.get(setting.rpartition(".")[2])
+    if declared and declared.flag.takes_path:
         return [locate(entry, folder) for entry in entries]
     return entries

@@ -13,6 +13,14 @@ from tomlkit.items import InlineTable, Table
 Tables = dict[str, Any]
 
 
+def pick(table: Mapping[str, Any], keys: Collection[str]) -> Tables:
+    return {key: value for key, value in table.items() if key in keys}
+
+
+def omit(table: Mapping[str, Any], keys: Collection[str]) -> Tables:
+    return {key: value for key, value in table.items() if key not in keys}
+
+
 def format_tables(tables: Mapping[str, Any], nested: Collection[str]) -> str:
     """Format a document. Each member of a table named in `nested` gets a header of its own."""
     items = {key: _build(value, 2 if key in nested else 1) for key, value in tables.items()}

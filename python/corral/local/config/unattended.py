@@ -1,24 +1,33 @@
 """`--unattended`: the ordinary settings that it stands for, and what a start says about them."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any, Final
 
-from corral.core.errors import UsageError
-from corral.local.briefing import Briefing
+from corral.core.diagnosis.findings import Finding
+from corral.core.errors import ConfigError, UsageError
 from corral.local.config import agents
+from corral.local.config.edits import Edit, Target
 from corral.local.config.expanded_presets import find_preset, read_preset
-from corral.local.config.toml_text import Tables
+from corral.local.config.mode_warnings import select_jobs
+from corral.local.config.toml_text import Tables, omit
+from corral.local.stack.findings import brief
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.replies.markdown import format_duration
+from corral.runner.spending import countable
 from corral.runner.vendors.default import Freedom, Vendor
 from corral.runner.vendors.modes import find_freedom
 from corral.runner.vendors.registry import find_command_vendor, find_vendor
 
 TURN_TIMEOUT_S: Final = 8 * 3600
+TASK_COST_MAX: Final = 25
 
 
-def choose_settings(table: Tables) -> Tables:
-    """Return what the flag adds to an isolated agent's table. The user's own values stay."""
+def list_edits(table: Tables, folder: Path) -> list[Edit]:
+    """Return the flag's edits of an isolated agent's table. The user's own values get none.
+
+    The table's paths are relative to `folder`.
+    """
     if agents.read_kind(table) != "acp":
         raise UsageError("--unattended needs a coding agent", hint="add --preset or --acp")
     preset_name = table.get("preset") or find_preset(table)
@@ -35,14 +44,24 @@ def choose_settings(table: Tables) -> Tables:
         settings["mode"] = mode
     if len(projects := table.get("projects", {})) == 1:
         (settings["default_project"],) = projects
-    return {key: value for key, value in settings.items() if key not in own}
+    if _is_billed_by_use(table, folder):
+        settings["task_cost_max"] = TASK_COST_MAX
+    unset = omit(settings, own)
+    return [Edit(Target.AGENT, key, value, "--unattended") for key, value in unset.items()]
 
 
-def drop_reviewed_mode(table: Tables) -> None:
+def _is_billed_by_use(table: Tables, folder: Path) -> bool:
+    try:
+        agent = agents.read_agent(table, folder, folder)
+    except ConfigError:  # which is reported once the whole file is read
+        return False
+    return countable.is_billed_by_use(agent.runner["command"], agent.collect_variables())
+
+
+def drop_reviewed_mode(table: Tables) -> Tables:
     """Call it before the table gets a program, whose reviewed mode may have another name."""
     vendor = find_vendor(table.get("preset", ""))
-    if table.get("mode") == _find_reviewed_mode(vendor):
-        del table["mode"]
+    return omit(table, ["mode"]) if table.get("mode") == _find_reviewed_mode(vendor) else table
 
 
 def _find_reviewed_mode(vendor: Vendor) -> str:
@@ -50,9 +69,7 @@ def _find_reviewed_mode(vendor: Vendor) -> str:
     return modes[0] if modes else ""
 
 
-def announce_freedom(
-    name: str, agent: OwnAgent, bridge: Mapping[str, Any], briefing: Briefing | None = None
-) -> None:
+def explain_freedom(name: str, agent: OwnAgent, bridge: Mapping[str, Any]) -> Iterator[Finding]:
     """Say what an agent with these settings does while nobody watches. `bridge` may be empty."""
     runner = agent.runner
     if not (agent.isolate and "auto_continue" in runner):
@@ -67,19 +84,18 @@ def announce_freedom(
         lines.append(f"{turn}. Only a bridge retries a task, and none runs here.")
     if project := runner.get("default_project"):
         lines.append(f"New conversations start in the default project, {project}.")
-    jobs = [
-        f"the {kind} {job}"
-        for kind in ("webhook", "schedule")
-        for job, settings in bridge.get(f"{kind}s", {}).items()
-        if settings.get("agent") == name
-    ]
+    jobs = []
+    for kind in ("webhook", "schedule"):
+        jobs += [f"the {kind} {job}" for job in select_jobs(bridge, kind, name)]
     warnings = [_describe_approvals(runner)]
     if bridge:
         jobs.append("schedules made in a chat")
         warnings.append(f"These get the same rights: {', '.join(jobs)}.")
-    warnings.append("No budget stops a running turn, so set a spend limit at your provider.")
-    briefing = briefing or Briefing()
-    briefing.explain(f"{name} works unattended", lines, warnings)
+    if cap := runner.get("task_cost_max"):
+        lines.append(f"A task is stopped at an estimated cost of {cap:g} USD.")
+    else:
+        warnings.append("No budget stops a running turn, so set a spend limit at your provider.")
+    yield brief(f"{name} works unattended", lines, warnings)
 
 
 def _describe_approvals(runner: Mapping[str, Any]) -> str:

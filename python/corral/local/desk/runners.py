@@ -10,7 +10,7 @@ from corral.core import control_socket
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.settings import load
 from corral.cowboy.settings import CowboySettings
-from corral.local import lookup
+from corral.local.locating import lookup
 from corral.local.stack.topology import CHAT_SOURCE
 
 TIMEOUT_S: Final = 30.0

@@ -6,7 +6,7 @@ copy has been edited.
 
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -30,15 +30,20 @@ def read_last(path: Path) -> dict[str, Any]:
     return {}
 
 
-def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Write `config` as JSON unless the user edited the file. Return the configuration in force."""
+def write(
+    path: Path, config: Mapping[str, Any], *, overridden: Collection[str] = ()
+) -> dict[str, Any]:
+    """Write `config` as JSON unless the user edited the file. Return the configuration in force.
+
+    The `overridden` keys reach the program in another file, so the user need not merge them.
+    """
     text = json.dumps(config, indent=2) + "\n"
     copy = locate_copy(path)
     current = path.read_bytes() if path.exists() else text.encode()
     if current != text.encode():
         if edited(path):
             print_note(f"keeping your edited {path}; delete it to generate it again")
-            if copy.read_bytes() != text.encode():
+            if _has_new_options(copy, text, overridden):
                 write_private(Path(f"{path}.proposed"), text)
                 print_warning(f"the new options are NOT applied; merge them from {path}.proposed")
             return files.read_config(path)
@@ -49,6 +54,15 @@ def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
             print_note(f"regenerating {path}; the previous file is kept as {path.name}.old")
     write_generated(path, text)
     return dict(config)
+
+
+def _has_new_options(copy: Path, text: str, overridden: Collection[str]) -> bool:
+    try:
+        last = files.read_config(copy)
+    except files.FileError:
+        return True
+    ignored = dict.fromkeys(overridden)
+    return bool(last | ignored != json.loads(text) | ignored)
 
 
 def write_generated(path: Path, text: str) -> None:

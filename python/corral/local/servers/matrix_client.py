@@ -4,10 +4,11 @@ It calls the client API directly, so tests see events exactly as the homeserver 
 """
 
 import contextlib
+import hmac
 import json
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Self, TypeVar
 from urllib.parse import quote
 
@@ -16,6 +17,7 @@ import aiohttp
 from corral.core.errors import UnavailableError
 from corral.local.servers import wait
 
+ADMIN_API = "/_synapse/admin/v1"
 ANSWER_TIMEOUT_S = 60.0
 SYNC_WAIT_MS = 1000
 Event = dict[str, Any]
@@ -93,6 +95,17 @@ class Person:
             "auth": {"type": "m.login.dummy"},
         }
         self._logged_in(await self.call("POST", "/register", body))
+
+    async def register_with_secret(
+        self, secret: str, password: str, *, admin: bool = False
+    ) -> None:
+        """Register with Synapse's shared secret, which works while registration is closed."""
+        client = replace(self, api=ADMIN_API)
+        nonce = (await client.call("GET", "/register"))["nonce"]
+        signed = "\0".join([nonce, self.localpart, password, "admin" if admin else "notadmin"])
+        body = {"nonce": nonce, "username": self.localpart, "password": password, "admin": admin}
+        body["mac"] = hmac.new(secret.encode(), signed.encode(), "sha1").hexdigest()
+        self._logged_in(await client.call("POST", "/register", body))
 
     async def login(self, password: str) -> None:
         identifier = {"type": "m.id.user", "user": self.localpart}

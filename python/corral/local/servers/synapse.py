@@ -1,7 +1,8 @@
 """Run Synapse in a private directory.
 
-It listens on loopback, with open registration and no federation. Only failed logins have a rate
-limit. Use it only for tests and local trials.
+It listens on loopback, without federation. Every user of the machine reaches that port, so
+registration is closed, and accounts are made with the shared secret. Only failed logins have a rate
+limit.
 """
 
 import base64
@@ -18,8 +19,9 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.errors import UnavailableError
-from corral.core.files import describe_loss
+from corral.core.files import FileError, describe_loss, read_config
 from corral.local import hints
+from corral.local.notes import print_note
 from corral.local.servers import config_files, folder_names, wait
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.process import ServerProcess
@@ -27,6 +29,7 @@ from corral.local.servers.redis import write_private
 from corral.local.servers.tether import tethered
 
 PYTHON_VARIABLE = "CORRAL_SYNAPSE_PYTHON"
+SHARED_SECRET_FILE = "shared.secret"  # noqa: S105  a file name
 START_TIMEOUT_S = 120.0
 ANSWER_TIMEOUT_S = 5.0
 # Rate and burst limits far above anything that a test or a person reaches.
@@ -110,9 +113,29 @@ class Synapse(ServerProcess):
             write_private(file, json.dumps(registration))
             files.append(str(file))
         write_private(self.directory / "log.json", json.dumps(_logging(self.log_file)))
-        config_files.write(self.config_file, self._settings(files))
-        if self.options.overrides:
-            write_private(self.overrides_file, json.dumps(self.options.overrides, default=str))
+        self._write_settings(self._settings(files))
+
+    def _write_settings(self, settings: Mapping[str, Any]) -> None:
+        """Write the configuration, and the overrides that also apply if the user has edited it.
+
+        An edited file can still have the open registration that an earlier release generated.
+        """
+        last = config_files.read_last(self.config_file) | self._read_overrides()
+        overrides = {"enable_registration": settings["enable_registration"]}
+        overrides |= self.options.overrides
+        if last.get("enable_registration") and not overrides["enable_registration"]:
+            print_note(
+                "Synapse's registration is now closed; whoever has an account keeps it",
+                "`corral messages` shows who has written, and bridge.allowed_senders who may",
+            )
+        config_files.write(self.config_file, settings, overridden=overrides)
+        write_private(self.overrides_file, json.dumps(overrides, default=str))
+
+    def _read_overrides(self) -> dict[str, Any]:
+        try:
+            return read_config(self.overrides_file)
+        except FileError:  # the file is written anew
+            return {}
 
     def _settings(self, registration_files: list[str]) -> dict[str, Any]:
         listener = {
@@ -139,12 +162,12 @@ class Synapse(ServerProcess):
             "log_config": str(self.directory / "log.json"),
             "media_store_path": str(self.directory / "media"),
             "signing_key_path": str(self.directory / "signing.key"),
-            "macaroon_secret_key": self._secret("macaroon"),
-            "form_secret": self._secret("form"),
-            "registration_shared_secret": self._secret("shared"),
+            "macaroon_secret_key": self._secret("macaroon.secret"),
+            "form_secret": self._secret("form.secret"),
+            "registration_shared_secret": self._secret(SHARED_SECRET_FILE),
             "report_stats": False,
-            "enable_registration": True,
-            "enable_registration_without_verification": True,
+            "enable_registration": False,
+            "enable_registration_without_verification": True,  # or it could not be opened
             "trusted_key_servers": [],
             "federation_domain_whitelist": [],
             "presence": {"enabled": False},
@@ -155,8 +178,8 @@ class Synapse(ServerProcess):
             **self.options.settings,
         }
 
-    def _secret(self, name: str) -> str:
-        path = self.directory / f"{name}.secret"
+    def _secret(self, file_name: str) -> str:
+        path = self.directory / file_name
         if describe_loss(path):
             write_private(path, secrets.token_hex(16))
         return path.read_text(encoding="ascii")
@@ -164,10 +187,8 @@ class Synapse(ServerProcess):
     # ------------------------------------------------------------ lifecycle
 
     def argv(self) -> list[str]:
-        argv = [str(self.python), "-P", "-m", "synapse.app.homeserver", "-c", str(self.config_file)]
-        if self.options.overrides:
-            argv += ["-c", str(self.overrides_file)]
-        return argv
+        configs = ["-c", str(self.config_file), "-c", str(self.overrides_file)]
+        return [str(self.python), "-P", "-m", "synapse.app.homeserver", *configs]
 
     def environment(self) -> dict[str, str]:
         """Synapse's environment, with our module on its path."""

@@ -3,13 +3,11 @@
 They share one persistent directory. The gateway uses each agent's source `a2a`.
 """
 
-import json
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from corral.cowboy.config import parse_sources
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, AgentStack, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
 from corral.local.stack.operator_env import leave_only, operator_variables
@@ -69,11 +67,6 @@ class GatewaySide:
         It has no secrets.
         """
         return {**self.front.variables(), **operator_variables(self.deployment)}
-
-    def read_prompt_limit(self, agent: str = AGENT_NAME) -> int:
-        """Return the size of the largest message that the agent accepts, in bytes."""
-        sources = parse_sources(json.dumps(self.deployment.topology.sources[agent])).sources
-        return sources[SOURCE].content_limit_bytes
 
     async def start(self, timeout_s: float) -> None:
         """Start the services in order, each once the previous one is ready."""

@@ -386,9 +386,11 @@ class BridgeStack:
         from corral.local.servers.matrix_client import MatrixError, Person
 
         person = Person(self.homeserver.url, localpart)
+        secret_file = self.base / SYNAPSE / synapse.SHARED_SECRET_FILE
+        secret = await asyncio.to_thread(files.read_secret, secret_file)
         async with person:
             try:
-                await person.register(self.facts["password"])
+                await person.register_with_secret(secret, self.facts["password"])
             except MatrixError as error:
                 if error.errcode != "M_USER_IN_USE":
                     raise

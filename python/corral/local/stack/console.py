@@ -10,7 +10,6 @@ import os
 import socket
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
@@ -18,7 +17,6 @@ from typing import Final, Self
 from corral.local.servers import wait
 from corral.local.servers.tether import tethered
 
-START_TIMEOUT_S: Final = 60.0  # unused; release 0.3 exports it
 RETRY_S: Final = 1.0
 SOCKET_VARIABLE: Final = "CORRAL_CONSOLE_SOCKET"
 TOKEN_VARIABLE: Final = "CORRAL_CONSOLE_TOKEN"  # noqa: S105
@@ -86,20 +84,3 @@ class ConsoleSocket:
             listener.setblocking(False)
             connection, _ = listener.accept()
             connection.close()
-
-
-@contextlib.asynccontextmanager
-async def run_console(directory: Path) -> AsyncIterator[Callable[[], Awaitable[str]]]:
-    """Serve the console during the block. Yields a function that returns the line to print."""
-    console = ConsoleSocket.open(directory)
-
-    async def describe() -> str:
-        return f"Console: {console.link}"
-
-    serving = asyncio.create_task(console.serve())
-    try:
-        yield describe
-    finally:
-        serving.cancel()
-        await asyncio.wait([serving])
-        os.close(console.descriptor)

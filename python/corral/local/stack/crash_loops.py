@@ -16,7 +16,6 @@ EXITS_MIN: Final = 5
 DURATION_MIN_MS: Final = 10_000  # PostgreSQL fails to start until a killed one's children are gone
 STABLE_MS: Final = 30_000
 KILLED_AT_START_MS: Final = 1_000
-POLL_S: Final = 0.2  # unused; release 0.3 exports it
 STORES: Final = ("redis", "postgres", "synapse", "gateway", "daemon")
 LOG_TAIL_BYTES: Final = 4096
 LOG_TAIL_LINES: Final = 15

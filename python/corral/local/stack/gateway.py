@@ -36,6 +36,8 @@ def _describe_commands(runner: Runner) -> dict[str, object]:
         settings: dict[str, object] = {"kind": AgentKind.ACP, "missing_commands": missing}
         if any(one.token_env and one.follow != "off" for one in runner.projects.values()):
             settings["follows_pulls"] = True
+        if any(project.token_env for project in runner.projects.values()):
+            settings["issue_processes"] = runner.processes_max
         return settings
     is_chat = isinstance(runner, ExecRunner) and is_chat_agent(runner.command, None)
     return {"kind": AgentKind.CHAT if is_chat else AgentKind.OTHER}

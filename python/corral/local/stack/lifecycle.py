@@ -19,11 +19,8 @@ from corral.local.servers import wait
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack import location
 
-UP_DIR = location.OLD_PARENT / location.UP
-BRIDGE_DIR = location.OLD_PARENT / location.BRIDGE
 LOCK_FILE = "lock"
 LOCK_WAIT_S = 0.5  # `running` holds the lock for an instant
-LOOK_S = 0.2  # unused; the releases export it
 T = TypeVar("T")
 
 

@@ -1,31 +1,37 @@
 """The user's own agent in `corral up`: its runner and its environment."""
 
-import argparse
 import contextlib
 import json
 import os
 import shutil
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
 
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, CorralError, UsageError
 from corral.core.http import proxies
 from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
-from corral.local.notes import print_warning
-from corral.local.servers.redis import write_private
 from corral.local.stack import agent_path, projects
+from corral.local.stack.agent_settings import (
+    SANDBOX_KEYS,
+    IsolationSettings,
+    SandboxSettings,
+    VariableSettings,
+)
+from corral.local.stack.findings import warn
 from corral.runner.acp.tools import mcp
 from corral.runner.adapter_versions import check_adapter, check_retries
 from corral.runner.environment import for_runs, read_variables
 from corral.runner.forge import tokens
 from corral.runner.network.plan import ForgePlan
 from corral.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
+from corral.runner.spending import countable
 
 FILE_NAME: Final = "agent.json"
 TURN_TIMEOUT_S: Final = 3_600
@@ -43,11 +49,6 @@ INHERITED: Final = (
     "TMPDIR",
     "__NIXOS_SET_ENVIRONMENT_DONE",  # without it, NixOS replaces PATH in Codex's login shell
 )
-SANDBOX_LISTS: Final = ("sandbox_readable", "sandbox_writable")
-TOOL_KEYS: Final = ("sandbox_tools", "sandbox_variables")
-_OPTIONAL_KEYS: Final = (*TOOL_KEYS, "sandbox_instructions")
-ISOLATION_KEYS: Final = ("isolate", "allowed_hosts", "ask_for_hosts", "owner")
-SANDBOX_KEYS: Final = ("sandbox", *SANDBOX_LISTS, *_OPTIONAL_KEYS, *ISOLATION_KEYS)
 
 
 @dataclass(frozen=True)
@@ -65,27 +66,15 @@ class Chat:
 
 
 @dataclass(frozen=True)
-class OwnAgent:
-    """`runner` is as in sources.json. Variables are kept by name: their values may be secrets."""
+class OwnAgent(IsolationSettings, SandboxSettings, VariableSettings):
+    """An agent that runs here. `runner` is as in sources.json."""
 
     runner: dict[str, Any]
     directory: str
-    env: Sequence[str] = ()
-    env_files: Sequence[str] = ()
     late_output: bool = False  # on every source; the gateway's always has it
     source: Mapping[str, Any] = field(default_factory=dict)  # settings of its sources
     chat: Chat | None = None  # determines the runner's command
-    sandbox: bool = False
-    sandbox_readable: Sequence[str] = ()
-    sandbox_writable: Sequence[str] = ()
     sandbox_plan: SandboxPlan | None = None  # from the sandbox's keys, and the deployment
-    sandbox_tools: Sequence[str] = ()
-    sandbox_variables: Mapping[str, str] = field(default_factory=dict)
-    sandbox_instructions: bool = False
-    isolate: bool = False
-    allowed_hosts: Sequence[str] = ()
-    ask_for_hosts: bool = True
-    owner: str = ""
 
     @property
     def homes(self) -> HomesPlan | None:
@@ -168,27 +157,30 @@ class OwnAgent:
                     source |= {"on_interrupt": "resume", "dispatch_attempts_max": 10}
                 source.update(self.source)
 
-    def check(self) -> None:
-        """Raise an error before anything starts if the agent cannot run."""
+    def check(self) -> Iterator[Finding]:
+        """Yield warnings, and raise an error if the agent cannot run."""
         if not is_usable_folder(self.directory):
             raise ConfigError(
                 f"working_directory: {self.directory} does not exist or cannot be entered",
                 hint="restore or mount it, or correct its path",
             )
         if self.runner.get("projects"):
-            projects.check(self.runner["projects"], self.environment().get("PATH"))
+            yield from projects.check(self.runner["projects"], self.environment().get("PATH"))
         for project in self.forges:
             self.check_token(project)
         if "command" not in self.runner:
             return
         program = self.runner["command"][0]
         variables = {**self.environment(), **self.runner.get("environment", {})}
+        if self.runner.get("task_cost_max"):
+            network = self.sandbox_plan.network if self.sandbox_plan else None
+            countable.check_cap(network, self.runner["command"], variables)
         for warning in self._check_optional_parts(variables.get("PATH")):
-            print_warning(warning)
+            yield warn(warning)
         has_rules = Path(program).name == "gemini" and Path(self.directory, "GEMINI.md").exists()
         if has_rules and "GEMINI_CLI_TRUST_WORKSPACE" not in variables:
             warning = "Gemini CLI ignores GEMINI.md unless it trusts this folder"
-            print_warning(f"{warning}; --preset gemini makes it do so")
+            yield warn(f"{warning}; --preset gemini makes it do so")
         path = shutil.which(program, path=variables.get("PATH"))
         if not path:
             raise UsageError(
@@ -196,14 +188,14 @@ class OwnAgent:
             )
         if problem := interpreter_problem(path):
             text, hint = problem
-            print_warning(f"{text} ({hint})")
+            yield warn(f"{text} ({hint})")
         search_path = variables.get("PATH", os.defpath)
         sandbox = Sandbox(self.sandbox_plan) if self.sandbox_plan else None
         findings = list(check_adapter(self.runner["command"], search_path, sandbox))
         if self.runner.get("auto_continue"):
             findings += check_retries(self.runner["command"], search_path)
         for finding in findings:
-            print_warning(finding.text, finding.hint)
+            yield warn(finding.text, finding.hint)
         if sandbox:
             sandbox.probe([os.path.abspath(path)], search_path)  # noqa: PTH100
 
@@ -252,13 +244,6 @@ def runs_chat_script(command: Sequence[str]) -> bool:
     return any(word.endswith("local/agents/chat.py") for word in command)
 
 
-def http_url(text: str) -> str:
-    """Validate a URL option."""
-    if problem := find_url_problem(text):
-        raise argparse.ArgumentTypeError(problem)
-    return text
-
-
 def find_url_problem(text: str) -> str:
     """Return why the text is no usable HTTP URL, or an empty text if it is one."""
     expected = "expected a URL such as http://127.0.0.1:11434"
@@ -281,19 +266,16 @@ def set_system_prompt(command: Sequence[str], system: str) -> list[str]:
     return [*words, SYSTEM_OPTION + system] if system.strip() else words
 
 
-def save(agent: OwnAgent, directory: Path) -> None:
-    """Remember the agent, so that messages still queued at the next start reach the same one."""
-    write_private(directory / FILE_NAME, format_agent(agent))
+def collect_settings(agent: OwnAgent) -> dict[str, Any]:
+    """Return the fields that `corral.toml` and `agent.json` have in common, with lists as lists."""
+    values = {
+        key: getattr(agent, key) for key in ("env", "env_files", "late_output", *SANDBOX_KEYS)
+    }
+    return {key: list(one) if isinstance(one, list | tuple) else one for key, one in values.items()}
 
 
 def format_agent(agent: OwnAgent) -> str:
-    fields = asdict(agent)
-    del fields["chat"], fields["sandbox_plan"]
-    fields = {key: value for key, value in fields.items() if value or key not in _OPTIONAL_KEYS}
-    if not agent.sandbox:  # with these keys, a release that has no sandbox refuses the file
-        fields = {key: value for key, value in fields.items() if key not in SANDBOX_KEYS}
-    if not agent.isolate:  # likewise
-        fields = {key: value for key, value in fields.items() if key not in ISOLATION_KEYS}
-    source = fields.pop("source")
-    fields["late_output"] |= bool(source.get("late_output"))  # as 0.3 reads it
+    """Return the text of `agent.json`. Earlier releases refuse a key that they do not know."""
+    fields = {"runner": agent.runner, "directory": agent.directory, **collect_settings(agent)}
+    fields["late_output"] |= bool(agent.source.get("late_output"))
     return json.dumps(fields, indent=2) + "\n"

@@ -1,16 +1,15 @@
 """The projects of an agent in `corral up`: their options, and checks before the start."""
 
 import os
-import re
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, UsageError
 from corral.core.system.mounts import is_usable_folder
-from corral.local.notes import print_warning
-from corral.runner.forge.remotes import is_web_root
+from corral.local.stack.findings import warn
 from corral.runner.prerequisites import ACCESS_HINT, find_project_problem, is_repository
 from corral.runner.projects.rights import check_shared_projects, find_denial
 
@@ -31,53 +30,16 @@ def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict
     return projects
 
 
-def read_token_options(options: Sequence[str]) -> dict[str, str]:
-    """Return the variable that each NAME=VARIABLE names, by project."""
-    variables = {}
-    for option in options:
-        name, _, variable = option.partition("=")
-        is_token = re.match(r"gh[a-z]_\w{30}|github_pat_|[0-9a-f]{40}", variable)
-        if is_token or not variable.isidentifier():
-            hint = "export the token, and name its variable, as in shop=GH_TOKEN"
-            raise UsageError("--project-token takes NAME=VARIABLE", hint=hint)
-        variables[name] = variable
-    return variables
-
-
-def read_forge_options(options: Sequence[str]) -> dict[str, str]:
-    """Return the kind that each NAME=KIND names, by project."""
-    kinds = {}
-    for option in options:
-        name, _, kind = option.partition("=")
-        if kind not in ("github", "gitlab", "gitea"):
-            hint = "KIND is github, gitlab or gitea, as in shop=gitea; Forgejo is gitea"
-            raise UsageError("--project-forge takes NAME=KIND", hint=hint)
-        kinds[name] = kind
-    return kinds
-
-
-def read_forge_url_options(options: Sequence[str]) -> dict[str, str]:
-    """Return the address that each NAME=URL names, by project."""
-    urls = {}
-    for option in options:
-        name, _, url = option.partition("=")
-        if not is_web_root(url.rstrip("/")):
-            hint = "give the server's web address without a login, as in shop=https://example.org"
-            raise UsageError("--project-forge-url takes NAME=URL", hint=hint)
-        urls[name] = url
-    return urls
-
-
-def check(projects: Mapping[str, Mapping[str, Any]], search_path: str | None) -> None:
+def check(projects: Mapping[str, Mapping[str, Any]], search_path: str | None) -> Iterator[Finding]:
     """Refuse a project that is not there. Missing rights affect only that project's turns."""
     for finding in check_shared_projects(projects):
-        print_warning(f"{finding.check}: {finding.text} ({finding.hint})")
+        yield warn(f"{finding.check}: {finding.text} ({finding.hint})")
     for name, project in projects.items():
         is_cloned = project.get("checkout") != "shared"
         problem = find_project_problem(project)
         exists = is_repository if is_cloned else os.path.isdir
         if find_denial(project) and exists(Path(project["path"])):
-            print_warning(f"project {name}: {problem} ({ACCESS_HINT})")
+            yield warn(f"project {name}: {problem} ({ACCESS_HINT})")
         elif problem:
             hint = "restore it, or correct its path"
             if find_denial(project):

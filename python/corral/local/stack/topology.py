@@ -126,11 +126,10 @@ class Topology:
         base: Path,
         *,
         edits: Mapping[str, SourcesEdit] | None = None,
-        first: SourcesEdit | None = None,
     ) -> Self:
         """Writes config, secrets and directories below `base` (which must exist).
 
-        `edits` (agent name to function) and `first` (every agent) change a copy of `sources_json`
+        `edits` (agent name to function) changes a copy of `sources_json`
         before it is written: the explicit way for a test to run with other limits. Existing secrets
         in `base` are kept, so that clients keep working across a restart.
         """
@@ -141,9 +140,8 @@ class Topology:
         sources: dict[str, dict[str, Any]] = {}
         for agent, description in plain["agents"].items():
             sources[agent] = copy.deepcopy(description["sources_json"])
-            for edit in (first, (edits or {}).get(agent)):
-                if edit is not None:
-                    edit(sources[agent])
+            if edits and agent in edits:
+                edits[agent](sources[agent])
         topology = cls(base, plain, sources, {})
         for name in plain["credentials"]:
             earlier = _read_secret(topology.credential_file(name))

@@ -1,31 +1,35 @@
 """The account `you` of `corral up --bridge`, and its room with the agents.
 
-Both belong to the user, who may change the password, close registration or remove an agent. So
-each agent is invited once, and no failure here stops the deployment.
+Both belong to the user, who may change the password or remove an agent. So each agent is invited
+once, and no failure here stops the deployment.
 """
 
-import hmac
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote
 
 from corral.core import files
 from corral.core.errors import CorralError
 from corral.local.notes import print_warning
 from corral.local.servers import wait
-from corral.local.servers.matrix_client import SERVER_TROUBLE, TROUBLE, MatrixError, Person
+from corral.local.servers.matrix_client import (
+    ADMIN_API,
+    SERVER_TROUBLE,
+    TROUBLE,
+    MatrixError,
+    Person,
+)
 from corral.local.servers.ports import LOOPBACK
 from corral.local.servers.redis import write_private
+from corral.local.servers.synapse import SHARED_SECRET_FILE
 from corral.local.stack import invitations
 from corral.local.stack.bridge import PERSON, SERVER_NAME, SYNAPSE, BridgeStack, room_alias
 
 TOKEN_FILE: Final = invitations.TOKEN_FILE
-RECORD_FILE: Final = invitations.RECORD_FILE
-ADMIN_API: Final = "/_synapse/admin/v1"
 JOIN_TIMEOUT_S: Final = 60.0
 
 
@@ -160,11 +164,8 @@ async def _log_in(person: Person, directory: Path, password: str) -> None:
 async def _register(
     client: Person, directory: Path, name: str, password: str, *, admin: bool = False
 ) -> str:
-    """Register with Synapse's shared secret, which works while registration is closed."""
-    secret = files.read_secret(directory / SYNAPSE / "shared.secret")
-    client = replace(client, api=ADMIN_API)
-    nonce = (await client.call("GET", "/register"))["nonce"]
-    signed = "\0".join([nonce, name, password, "admin" if admin else "notadmin"])
-    body: dict[str, Any] = {"nonce": nonce, "username": name, "password": password, "admin": admin}
-    body["mac"] = hmac.new(secret.encode(), signed.encode(), "sha1").hexdigest()
-    return str((await client.call("POST", "/register", body))["access_token"])
+    """Create an account over the client's connection, and return its token."""
+    secret = files.read_secret(directory / SYNAPSE / SHARED_SECRET_FILE)
+    account = replace(client, localpart=name)
+    await account.register_with_secret(secret, password, admin=admin)
+    return account.token

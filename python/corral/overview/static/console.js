@@ -5,7 +5,7 @@ const TONES = {
   queued: "open", running: "open", question: "open", stuck: "warn", held: "warn", answered: "ok",
   failed: "bad", unknown: "unknown", refused: "plain", cancelled: "plain", skipped: "plain",
 };
-const ORIGINS = ["matrix", "schedule", "webhook", "late", "a2a", "redis", "tamq"];
+const ORIGINS = ["matrix", "schedule", "webhook", "issue", "pull", "late", "a2a", "redis", "tamq"];
 const SERIES = {
   ok: "Answered", plain: "Refused or cancelled", open: "In progress", warn: "Stuck or held",
   unknown: "Outcome unknown", bad: "Failed",
@@ -97,6 +97,7 @@ function requestTable(messages, last = { Duration: (m) => formatDuration(m.durat
     Origin: (m) => [m.origin, h("small", {}, m.origin_name)],
     Sender: (m) => m.sender,
     Room: (m) => room(m.room_name, m.room),
+    ...(messages.some((m) => m.cost_text) ? { Cost: (m) => m.cost_text } : {}),
     ...last,
   }, messages);
 }
@@ -287,6 +288,7 @@ function message(params, load) {
       m && h("div.card", {}, figures([
         ["State", badge(m.state)], ["Agent", m.agent], ["Origin", [m.origin, " ", m.origin_name]], ["Received", formatTime(m.time)],
         [m.open ? "Open for" : "Took", formatDuration(m.duration_s)], ["Sender", m.sender], ["Room", room(m.room_name, m.room)],
+        ...(m.cost_text ? [["Task's cost", m.cost_text]] : []),
       ])),
       h("div.columns", {},
         h("div", {},

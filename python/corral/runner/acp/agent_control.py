@@ -10,8 +10,8 @@ from corral.runner.acp.connection import Connection
 from corral.runner.acp.driver import Driver
 from corral.runner.acp.errors import add_progress, allow_retry
 from corral.runner.acp.machine import effects, events, process_trees
-from corral.runner.acp.machine.events import Event, Scope
-from corral.runner.acp.machine.items import Command, Item, Reported
+from corral.runner.acp.machine.events import CancelScope, Event
+from corral.runner.acp.machine.items import Command, Item, ReportedItem
 from corral.runner.acp.machine.state import OwnPrompt, Request
 from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.replies import Replies
@@ -180,7 +180,7 @@ class AgentControl:
             await self.cancel_turn()
         return events.GoalCleared()
 
-    async def _cancel_subagents(self, items: Sequence[Reported]) -> None:
+    async def _cancel_subagents(self, items: Sequence[ReportedItem]) -> None:
         inventory = self._driver.state.inventory
         with contextlib.suppress(OSError):  # includes the timeout
             async with asyncio.timeout(SUBAGENT_GRACE_S):
@@ -189,8 +189,8 @@ class AgentControl:
                 while any(item in inventory.items for item in items):  # noqa: ASYNC110
                     await asyncio.sleep(SUBAGENT_POLL_S)
 
-    async def _cancel_prompt(self, scope: Scope) -> None:
-        if scope is Scope.REQUEST:
+    async def _cancel_prompt(self, scope: CancelScope) -> None:
+        if scope is CancelScope.REQUEST:
             with self._processes.suspend_parents():
                 await self._ask_agent_to_stop()
                 await self._processes.end_request()

@@ -140,7 +140,10 @@ class Responder:
         if self.connection.plan.permissions == "allow" or self._reads_upload(permission):
             return True
         # While another sender's background work runs, the request may come from that work.
-        is_askers = self.prompt.is_running and self.driver.state.starter.sender == self.prompt.asker
+        is_askers = (
+            self.prompt.is_running
+            and self.driver.state.background_origin.sender == self.prompt.asker
+        )
         is_prompted = is_askers and not self.prompt.chat.unprompted
         inert = self.connection.vendor.list_inert_arguments(permission.tool_call)
         return is_prompted and self.prompt.allowances.offer(permission, request, inert)

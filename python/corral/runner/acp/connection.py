@@ -14,7 +14,7 @@ from corral.core.system.mounts import is_usable_folder
 from corral.core.wire.status_facts import Failure
 from corral.runner.acp import errors, quotas
 from corral.runner.acp.errors import LoginRequiredError, NotFoundError
-from corral.runner.acp.machine.events import Traits
+from corral.runner.acp.machine.events import AgentTraits
 from corral.runner.acp.rpc import RequestError, RequestHandler, RpcPeer
 from corral.runner.acp.script_run import ScriptRun
 from corral.runner.acp.start_queue import StartQueue
@@ -73,7 +73,12 @@ class Connection:
         return self.process is not None and self.process.exited.is_set()
 
     def has_died(self) -> bool:
-        """Whether the adapter has exited, or the program behind it."""
+        """Whether the adapter is exiting or has exited, or the program behind it has.
+
+        The kernel closes a dying process's output before it reports the exit.
+        """
+        if self.process is not None and self.process.has_output_ended:
+            return True
         return self.has_exited or self.has_outlived_program or self.program.check()
 
     def list_processes(self) -> list[Process]:
@@ -99,9 +104,9 @@ class Connection:
         can_load = as_object(self.hello.get("agentCapabilities")).get("loadSession")
         return bool(can_load) or "resume" in self.read_capabilities("sessionCapabilities")
 
-    def describe_traits(self) -> Traits:
+    def describe_traits(self) -> AgentTraits:
         vendor = self.vendor
-        return Traits(
+        return AgentTraits(
             starts_own_turns=vendor.marks_own_cycles,
             reports_all_calls=vendor.reports_all_calls,
             reports_cost_after_cancel=vendor.reports_cost_after_cancel,

@@ -2,12 +2,12 @@
 
 import base64
 import contextlib
-import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from corral.core.chat import grammar
 from corral.core.failures.texts import AUDIO_NOT_UNDERSTOOD
+from corral.core.images import find_image_type
 from corral.core.wire.attachments import Attachment
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import VoicePlan
@@ -17,10 +17,6 @@ from corral.runner.voice import audio, voice_texts
 EMBEDDED_MAX_BYTES = 64 * 1024
 IMAGE_MAX_BYTES = 3 * 1024 * 1024  # model APIs refuse 5 MB of base64
 
-_MODEL_IMAGES = re.compile(
-    rb"(?P<png>\x89PNG\r\n)|(?P<jpeg>\xff\xd8\xff)|(?P<gif>GIF8[79]a)|(?P<webp>RIFF.{4}WEBP)",
-    re.DOTALL,
-)
 _DEFAULT_VOICE = VoicePlan()
 _SENDER_NOTE = "Note from the chat client: this is a group chat. The next message is from {}."
 _RETRY_NOTE = (
@@ -116,10 +112,10 @@ def _file_block(
     """A part that the model refuses stays in the session, and then every later prompt fails."""
     body = attachment.body
     uri = path.as_uri()
-    image = _MODEL_IMAGES.match(body)  # senders mislabel images
-    if image and capabilities.get("image") and len(body) <= IMAGE_MAX_BYTES:
+    image_type = find_image_type(body)
+    if image_type and capabilities.get("image") and len(body) <= IMAGE_MAX_BYTES:
         data = base64.b64encode(body).decode()
-        return {"type": "image", "data": data, "mimeType": f"image/{image.lastgroup}"}
+        return {"type": "image", "data": data, "mimeType": image_type}
     is_small_text = len(body) <= EMBEDDED_MAX_BYTES and b"\0" not in body
     if capabilities.get("embeddedContext") and is_small_text:
         with contextlib.suppress(UnicodeDecodeError):

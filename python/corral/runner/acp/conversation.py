@@ -15,7 +15,7 @@ from corral.runner.acp.agent_requests import Responder
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.driver import Driver
 from corral.runner.acp.machine import cancels, effects, events, restarts
-from corral.runner.acp.machine.events import Event, Scope
+from corral.runner.acp.machine.events import CancelScope, Event
 from corral.runner.acp.machine.prompts import CORRECTION_LOST
 from corral.runner.acp.machine.snapshot import Snapshot
 from corral.runner.acp.machine.state import CommandsOnly
@@ -29,6 +29,7 @@ from corral.runner.acp.recorder import Recorder
 from corral.runner.acp.replies import Replies
 from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.session.plan_modes import PlanModes
+from corral.runner.acp.spending import Spending
 from corral.runner.acp.start_queue import StartQueue
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.tools.schedule_tool import ScheduleTool
@@ -40,6 +41,7 @@ from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.replies.redaction import Secrets
+from corral.runner.spending.countable import find_obstacle
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.storage.spool import Spool
@@ -48,6 +50,7 @@ from corral.runner.tasks import report_errors
 
 if TYPE_CHECKING:
     from corral.runner.acp.host_access import HostAccess
+    from corral.runner.spending.counting import Counting
 
 DENIAL_SETTLE_S = 0.1  # for the agent to read a denial before the cancel that follows it
 
@@ -57,6 +60,7 @@ class Membership(NamedTuple):
 
     starts: StartQueue | None = None
     unanswered: Unanswered | None = None
+    counting: "Counting | None" = None
     on_background_work: Callable[[], None] = lambda: None
     on_idle: Callable[["Conversation"], None] = lambda _: None
     on_session_freed: Callable[["Conversation"], None] = lambda _: None
@@ -108,10 +112,29 @@ class Conversation:
             questions=self.questions,
             unanswered=self._membership.unanswered,
             schedules=ScheduleTool(channel, is_sandboxed=self.connection.is_sandboxed),
-            take_cost_micros=self.take_cost_micros,
         )
         self.late = self.replies.late
+        self.spending = self._open_spending(launcher)
         self._join_shell(launcher)
+
+    def _open_spending(self, launcher: Launcher) -> Spending:
+        """Choose the source of this conversation's costs: its proxy, or the agent's reports."""
+        counting = self._membership.counting
+        obstacle = find_obstacle(launcher.network, self._plan.command, self._plan.environment)
+        spending = Spending(
+            counting=None if obstacle else counting,
+            obstacle=obstacle if self._plan.task_cost_max else "",
+            driver=self.driver,
+            settings=self.session.settings,
+            late=self.late,
+            changed=self.changed,
+        )
+        self.late.add_cost = spending.add_cost
+        if spending.meter is None:
+            self.session.on_cost = spending.add_reported
+        else:
+            self.workplace.meter = spending.meter.spec
+        return spending
 
     def _join_shell(self, launcher: Launcher) -> None:
         hosts: HostAccess | None = None
@@ -153,6 +176,7 @@ class Conversation:
             control=self._control,
             recorder=self.recorder,
             hosts=hosts,
+            spending=self.spending,
             connect=self.connect,
             on_end=self.changed.set,
         )
@@ -183,15 +207,12 @@ class Conversation:
     def is_idle(self) -> bool:
         return not (self.has_turn or self.late.working)
 
-    def take_cost_micros(self) -> int:
-        return self.session.settings.take_cost_micros()
-
     def is_outdated(self) -> bool:
         """Whether the next request needs a new process."""
         changes = self._observer.describe_changes(self._plan)
         if restarts.needs_scan(self.driver.look(), changes):
             self.driver.scan(adopts=True)
-        return restarts.is_due(self.driver.state, changes)
+        return restarts.needs_restart(self.driver.state, changes)
 
     def has_work(self) -> bool:
         """Look at the processes, and return whether anything but a turn goes on."""
@@ -281,7 +302,7 @@ class Conversation:
 
         Return whether the agent has stopped in time and can be used again. Otherwise it is closing.
         """
-        await self.driver.run(events.CancelRequested(Scope.REQUEST))
+        await self.driver.run(events.CancelRequested(CancelScope.REQUEST))
         return self.closing is None
 
     def list_leftovers(self) -> list[Leftover]:
@@ -290,10 +311,6 @@ class Conversation:
         found = self.processes.list_leftovers(has_delegated=cancels.may_go_on_unseen(state))
         self.driver.feed(events.LeftoversFound(found))
         return cancels.list_leftovers(state, found)
-
-    def post_reply_late(self) -> None:
-        """Post a finished prompt's reply that no turn will collect."""
-        self.replies.post_late()
 
     def release(self) -> None:
         """End a turn's claim."""
@@ -336,7 +353,9 @@ class Conversation:
         await self.processes.end_commands()
         await self.connection.close()
         await self.workplace.close()
+        await self.spending.settle()
         self.late.close(state.closing.reason if state.closing else "")
+        await self.spending.close()
         self.workplace.provenance.set_working(working=False)
         if not isinstance(state.agent, CommandsOnly):  # else the channel may have a new process
             self.replies.schedules.close()
@@ -386,6 +405,8 @@ class Conversation:
             self.replies.change_question(effect)
         elif isinstance(effect, effects.AgentEffect):
             return self._control.perform(effect)
+        elif isinstance(effect, effects.SpendingEffect):
+            self.spending.perform(effect)
         else:
             self._change_membership(effect)
         return None
@@ -404,7 +425,7 @@ class Conversation:
                 self._membership.on_background_work()
             case effects.PostPushes():
                 self._membership.on_idle(self)
-            case effects.PostLeftovers(Scope.REQUEST):
+            case effects.PostLeftovers(CancelScope.REQUEST):
                 self.replies.post_leftovers(self.list_leftovers())
             case effects.PostLeftovers():
                 self.replies.post_leftovers(cancels.list_background(self.driver.scan(adopts=True)))

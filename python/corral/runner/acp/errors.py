@@ -44,12 +44,6 @@ def adapt_to_sandbox(error: AgentError) -> AgentError:
     return error
 
 
-def describe_cause(error: str, agent_name: str) -> str | None:
-    """Return the cause and the next step, or None if the error is of no known kind."""
-    cause, failure = ErrorSigns().explain(error, None, agent_name)
-    return None if failure.kind == Kind.UNKNOWN else cause
-
-
 def allow_retry(result: RunResult) -> RunResult:
     """Mark a model's error as a safe stop, if waiting can cure it."""
     if find_cure(result.failure.kind) is Cure.PERSON:
@@ -121,7 +115,7 @@ class ErrorSigns:
         cause = describe_login(agent_name) if kind is Kind.LOGIN else texts.CAUSES[kind]
         if find_cure(kind) is Cure.BACK_OFF:
             end_ms = _find_end_ms(error, seen.retry_at_s)
-            return cause, Failure(kind=kind, is_outage=True, resets_at_ms=end_ms)
+            return cause, Failure(kind=kind, resets_at_ms=end_ms)
         return cause, Failure(kind=kind)
 
     def _explain_limit(self, error: str, data: object) -> tuple[str, Failure] | None:

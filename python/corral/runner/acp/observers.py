@@ -9,7 +9,7 @@ from corral.runner.acp.connection import Connection
 from corral.runner.acp.driver import Driver
 from corral.runner.acp.machine import events
 from corral.runner.acp.machine.items import CallUpdate
-from corral.runner.acp.machine.restarts import Changes
+from corral.runner.acp.machine.restarts import ProcessChanges
 from corral.runner.acp.machine.snapshot import OpenQuestion, Snapshot
 from corral.runner.acp.machine.state import CommandsOnly
 from corral.runner.acp.output import late_output
@@ -60,7 +60,7 @@ class Observer:
         self.processes.adopt(self.connection.program.processes)
         return has_died
 
-    def describe_changes(self, plan: AcpPlan) -> Changes:
+    def describe_changes(self, plan: AcpPlan) -> ProcessChanges:
         """Compare the running process with one that would start now, from this plan."""
         connection = self.connection
         has_new_settings = (
@@ -69,7 +69,7 @@ class Observer:
             or connection.plan != plan
             or self.session.lacks_available_server()
         )
-        return Changes(
+        return ProcessChanges(
             has_died=self.has_died(),
             has_lost_directory=connection.directory_id != self.workplace.identify_directory(),
             has_terminal_messages=self.session.ends_in_terminal(),

@@ -1,6 +1,7 @@
 """The warm conversations of one source, bounded in number and idle time."""
 
 from collections.abc import Callable
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -27,6 +28,7 @@ from corral.runner.protocol.messages import (
     PrepareRequest,
 )
 from corral.runner.protocol.plan import AcpPlan
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.storage.spool import Spool
 from corral.runner.supervision.launcher import Launcher
@@ -35,6 +37,8 @@ from corral.runner.supervision.reboots import Shutdown
 if TYPE_CHECKING:
     from corral.runner.follow.follower import Follower
     from corral.runner.forge.push_reports import PushReports
+    from corral.runner.issues.tasks import IssueTasks
+    from corral.runner.spending.counting import Counting
 
 QUESTION_SAFE_S = 600.0  # until then, no other conversation takes its process
 REPLACED = "a new conversation has taken over its clone"
@@ -52,6 +56,7 @@ class Pool:
         launcher: Launcher,
         source: str = "",
         activity: Activity | None = None,
+        counting: "Counting | None" = None,
     ) -> None:
         self.plan = plan
         self.shutdown = Shutdown.UNPLANNED
@@ -68,6 +73,7 @@ class Pool:
         self._membership = Membership(
             starts=StartQueue(),
             unanswered=self.unanswered,
+            counting=counting,
             on_background_work=self._report_background_work,
             on_idle=self._post_pushes,
             on_session_freed=self.roster.free_session,
@@ -84,7 +90,8 @@ class Pool:
         self.retention = Retention(
             agent, source, channels, self.roster.has_process, self.roster.has_work, launcher.homes
         )
-        self.retention.on_sweep = self.work.purge
+        self.retention.on_sweep = self._purge_expired
+        self._checkouts.is_expendable = self._is_expendable
         self.pushes: PushReports | None = None
         self.follower: Follower | None = None
         if plan.forges:
@@ -93,8 +100,21 @@ class Pool:
         if plan.forges:
             self.spool.complete = self.push_lines.complete_late
 
+    def _purge_expired(self) -> None:
+        self.work.purge()
+        self._checkouts.kept_files.trim()
+
+    def _is_expendable(self, channel: Channel, project: str) -> bool:
+        """Whether a conversation was a single run or an issue task, or its pull request ended."""
+        if channel.has_record(records.ISSUE):
+            return True
+        if branch := channel.read_record(records.FOLLOW_UP).get("branch"):
+            return self.follower is None or not self.follower.is_followed(project, str(branch))
+        has_expired = not channel.has_record(records.PROJECT)  # only a single run's records do
+        return has_expired or self.retention.is_one_off(channel)
+
     def _open_forges(self, source: str) -> None:
-        from corral.runner.acp.workers import list_workers
+        from corral.runner.acp.busy_conversations import list_busy
         from corral.runner.follow.follower import Follower
         from corral.runner.forge.push_reports import PushReports
 
@@ -105,9 +125,16 @@ class Pool:
             channels=self._channels,
             git=self.git,
             spool=self.spool,
-            list_workers=lambda: list_workers(self.roster, self.projects),
+            list_busy=lambda: list_busy(self.roster, self.projects),
         )
         self.pushes.on_message = self.follower.end_message
+        self.pushes.on_cost = self.follower.record_cost
+
+    @cached_property
+    def issues(self) -> "IssueTasks":
+        from corral.runner.issues.tasks import IssueTasks
+
+        return IssueTasks(self.agent, self.plan, self._channels, self.git)
 
     @property
     def leaders(self) -> set[int]:
@@ -127,7 +154,7 @@ class Pool:
     def locate_workplace(self, request: PrepareRequest) -> Workplace:
         """Return where the request would run. Nothing is created."""
         channel = self.find_channel(request.session)
-        return Workplace(self.plan, channel, self.projects.locate(channel, request))
+        return Workplace(self.plan, channel, self.projects.locate(channel, request), self.projects)
 
     def refusal(self, request: PrepareRequest) -> str | None:
         """Return the refusal if the channel is occupied or no process can be freed, else None."""
@@ -158,13 +185,14 @@ class Pool:
         self, request: PrepareRequest, predecessors: list[Conversation]
     ) -> str | None:
         """Return the refusal if no place is free, and `claim` could not free one."""
-        replaceable = {*self._list_stoppable(), *predecessors}
+        replaceable = {*self._list_stoppable(), *predecessors, *self._list_parked()}
         if len(self.roster.open) - len(replaceable) < self.plan.processes_max:
             return None
         surplus = self._list_surplus_questions()
         if not surplus:
             return AGENT_BUSY
-        if _needs_agent(request) and any(self._is_protected(other) for other in surplus):
+        is_task = request.origin.issue is not None and request.origin.issue.starts
+        if _needs_agent(request) and (is_task or any(map(self._is_protected, surplus))):
             return QUESTIONS_OPEN
         return None
 
@@ -342,12 +370,22 @@ class Pool:
         asked_s = conversation.question.expires_at_s - self.plan.approval_timeout_s
         return mono_s() < asked_s + QUESTION_SAFE_S
 
+    def _list_parked(self) -> list[Conversation]:
+        """Return the issue tasks that wait for an answer without taking a place."""
+        waiting = [
+            other
+            for other in self.roster.list_unclaimed()
+            if other.question and other.workplace.channel.has_record(records.ISSUE)
+        ]
+        return waiting[: self.plan.processes_max]
+
     def _list_surplus_questions(self) -> list[Conversation]:
         """If waiting questions fill `processes_max`, return the oldest, enough to free a place."""
+        parked = self._list_parked()
         deadlines = {
             conversation: conversation.question.expires_at_s
             for conversation in self.roster.list_unclaimed()
-            if conversation.question
+            if conversation.question and conversation not in parked
         }
         newest_first = sorted(deadlines, key=lambda waiting: deadlines[waiting], reverse=True)
         return newest_first[self.plan.processes_max - 1 :]
@@ -357,6 +395,7 @@ class Pool:
         while stoppable := self._list_stoppable():
             idle = [other for other in stoppable if not other.late.working]
             spared = min(len(stoppable) - len(idle), self.plan.background_max)
+            spared += len(self._list_parked())
             if len(self.roster.open) - spared < self.plan.processes_max:
                 return
             if idle:

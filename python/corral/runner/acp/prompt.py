@@ -77,6 +77,11 @@ class Prompt:
         return isinstance(self.status.phase, Uncollected)
 
     @property
+    def is_answered_by_corral(self) -> bool:
+        """Whether Corral wrote all of its reply, as for `!usage`."""
+        return self.expectations is None and not self.transcript.has_agents_words
+
+    @property
     def expects_reply(self) -> bool:
         """Whether it was sent, is no command, and no tool can have run."""
         sent = self.expectations
@@ -100,7 +105,7 @@ class Prompt:
         """Begin the next prompt's transcript with this one's reply, if no turn has collected it."""
         if self.is_uncollected and (earlier := self.transcript.read_end(max_bytes)):
             transcript.note("The agent finished the previous request with this text.")
-            transcript.add_paragraph(f"{earlier}\n\n---")
+            transcript.add_quote(f"{earlier}\n\n---")
 
     def begin_exchange(self) -> None:
         """Start on the request or its follow-up, which inherits no allowance."""

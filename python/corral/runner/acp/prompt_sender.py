@@ -24,6 +24,7 @@ from corral.runner.acp.session import unfinished_tasks
 from corral.runner.acp.session.command_handlers import run_calls
 from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.shared_commands import CommandGuard
+from corral.runner.acp.spending import Spending
 from corral.runner.acp.workplace import Workplace
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.plan import AcpPlan
@@ -53,6 +54,7 @@ class PromptSender:
     control: AgentControl
     recorder: Recorder
     hosts: "HostAccess | None"
+    spending: Spending
     connect: Callable[[PrepareRequest], Awaitable[None]]
     on_end: Callable[[], None]
 
@@ -129,6 +131,7 @@ class PromptSender:
         if is_direct_chat and self.workplace.channel.session_id() is None:
             self.session.settings.locks.lift()  # there, `!new` was the sender's own
         self.session.settings.restore_usage()
+        await self.spending.charge_turn()
         await self.connect(request)
         self.connection.script.report(prompt.transcript, self.secrets)
         await self.session.open(self.replies.schedules, prompt.transcript)
@@ -156,6 +159,7 @@ class PromptSender:
             text = request.prompt
         await self.control.end_own_prompt()
         await self.replies.late.wait_until_silent()
+        await self.spending.charge_turn()
         if prompt.is_cancelled:
             return "cancelled"
         self._begin_prompt(prompt, request, text)
@@ -192,6 +196,7 @@ class PromptSender:
             is_command=is_command,
             has_other_processes=processes.had_others,
             signs=self.observer.prepare_signs(signs),
+            account=self.spending.account,
         )
         self.driver.feed(ready)
         may_continue = self.plan.auto_continue and vendor.keeps_interrupted_calls

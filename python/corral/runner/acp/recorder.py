@@ -51,15 +51,15 @@ class Recorder:
     def _change_list(self, effect: effects.RecordEffect) -> None:
         log = self.log
         match effect:
-            case effects.ListUpdate(update, is_listed=True):
+            case effects.UpdateCallList(update, is_listed=True):
                 log.update(update, lacks_input=self.connection.vendor.lacks_input(update))
-            case effects.ListUpdate(update):
+            case effects.UpdateCallList(update):
                 log.observe(update, lacks_input=self.connection.vendor.lacks_input(update))
-            case effects.StoreList():
+            case effects.StoreCallList():
                 log.store()
-            case effects.EndList(is_finished):
+            case effects.EndCallList(is_finished):
                 log.end_prompt(finished=is_finished)
-            case effects.EraseList():
+            case effects.EraseCallList():
                 log.clear(erase=True)
             case effects.MarkOutlived(Call() as call):
                 call.is_outlived = True

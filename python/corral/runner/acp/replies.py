@@ -1,12 +1,14 @@
 """Build the reply to a conversation's latest request, and show the agent's questions."""
 
 from collections.abc import Callable
+from functools import partial
 
 from corral.core import logs
 from corral.core.failures import texts
 from corral.core.failures.kinds import Leftover
 from corral.runner.acp.driver import Driver
 from corral.runner.acp.machine import effects
+from corral.runner.acp.output import shown_warnings
 from corral.runner.acp.output.late_output import LateOutput
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
@@ -45,7 +47,6 @@ class Replies:
         questions: Questions,
         unanswered: Unanswered | None,
         schedules: ScheduleTool,
-        take_cost_micros: Callable[[], int],
     ) -> None:
         self._plan = plan
         self._driver = driver
@@ -56,12 +57,13 @@ class Replies:
         self.questions = questions
         self.schedules = schedules
         self.current = Prompt(self.create_transcript(), driver.state.request)
-        self.late = LateOutput(plan, spool, self.create_transcript, take_cost_micros, driver)
+        self.late = LateOutput(plan, spool, self.create_transcript, driver)
 
     def create_transcript(self) -> Transcript:
         place = self._workplace
         transcript = Transcript(place.output, self._secrets, place.workspace, place.roots)
         transcript.may_be_quiet = True  # as late output
+        transcript.mark_shown = partial(shown_warnings.mark_shown, place.channel)
         return transcript
 
     def take_transcript(self) -> Transcript:
@@ -133,7 +135,7 @@ class Replies:
         question.late = late
         question.is_requests = not late
         if late:
-            question.asker = self._driver.state.starter.sender
+            question.asker = self._driver.state.background_origin.sender
             return question
         question.asker = self.current.asker
         if isinstance(request, Permission):

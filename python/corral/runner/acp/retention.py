@@ -84,8 +84,15 @@ class Retention:
                 if lineage in (other.lineage, other.session):
                     self._store(replace(other, replaced=True))
                     self.expire(other.session)
-        one_off = is_new and chat.one_off
+        # An issue task's push log must outlast its pull request, and a reply can continue it.
+        one_off = is_new and chat.one_off and chat.issue is None
         self._store(_Entry(request.session, lineage, started_ms=wall_ms(), one_off=one_off))
+
+    def is_one_off(self, channel: Channel) -> bool:
+        """Whether a listed conversation has had only requests that expect no successor."""
+        name = channel.directory.name
+        entries = self._entries.values()
+        return any(entry.one_off and session_uuid(entry.session) == name for entry in entries)
 
     async def keep_sweeping(self) -> None:
         while True:

@@ -18,6 +18,7 @@ from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work import pending_notes
 from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress, NetworkPlan
+from corral.runner.network.spec import MeterSpec
 from corral.runner.projects import environment_script, rights
 from corral.runner.projects.clone_paths import locate_clones
 from corral.runner.projects.lineage import Holding, Lineage
@@ -102,6 +103,7 @@ class Workplace:
         self.channel = channel
         self.is_busy: Callable[[], bool] = lambda: False  # with background work or a terminal
         self.is_followed: Callable[[str, str], bool] = lambda _project, _branch: False
+        self.meter: MeterSpec | None = None  # if its proxy counts the model calls
         self._follow_up_clone: UsedClone | None = None  # in place of a `MergeWatch`
         self._merges: MergeWatch | None = None  # once an agent starts in a clone
         self._lookups: Lookups | None = None  # once it has a request in a project with a token
@@ -391,6 +393,7 @@ class Workplace:
             granted=self.channel.locate_record(records.HOSTS),
             refused=self.channel.locate_record(records.REFUSED_HOSTS),
             api_errors=self.channel.locate_record(records.API_ERRORS),
+            meter=self.meter,
             forge=self._plan.forges.get(self.location.project),
         )
 
@@ -434,6 +437,7 @@ class Workplace:
         secrets.reload()
         secrets.add_private_texts(manifest.copied.values(), manifest.plain_words)
         route["secrets"] = secrets.list_values(SECRETS_MAX_BYTES)
+        route["search_path"] = sandbox.adapt_for_outside(plan.environment).get("PATH", os.defpath)
         self.add_note(describe_route(route))
         return route
 

@@ -1,4 +1,4 @@
-"""Follow one source's pull requests: track its conversations, poll, and admit follow-up turns."""
+"""The runner's entry point for following one source's pull requests."""
 
 import asyncio
 import contextlib
@@ -10,16 +10,19 @@ from typing import Final, NamedTuple
 
 from corral.core.clock import wall_ms
 from corral.core.diagnosis.findings import Finding
+from corral.core.wire.costs import TaskCost
 from corral.core.wire.pulls import Entry
-from corral.runner.follow import news, overview, texts, tracker, turns
-from corral.runner.follow.allowance import Allowances
-from corral.runner.follow.poller import Means, Poller
-from corral.runner.follow.records import Followed
-from corral.runner.follow.shelf import Shelf
-from corral.runner.follow.tracker import Tracker
-from corral.runner.follow.turns import Verdict
-from corral.runner.forge import conversations, journal, push_texts, sightings
+from corral.runner.follow import event_rules, overview, texts, tracker, turns
+from corral.runner.follow.labels.poller import LabelPoller
+from corral.runner.follow.poller import Poller, PollerContext
+from corral.runner.follow.record_store import RecordStore
+from corral.runner.follow.records import PullRecord
+from corral.runner.follow.request_budget import RequestBudgets
+from corral.runner.follow.tracker import JournalTracker
+from corral.runner.follow.turns import TurnDecision
+from corral.runner.forge import conversations, journal, sightings
 from corral.runner.forge.journal import Step
+from corral.runner.forge.status import Status
 from corral.runner.projects.git import Git
 from corral.runner.protocol.messages import REPLY_OUTCOMES, PrepareRequest, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan
@@ -29,23 +32,34 @@ from corral.runner.storage.directories import Channel
 from corral.runner.storage.spool import Spool
 from corral.runner.tasks import report_errors
 
-RETRY_WAIT_MS: Final = 3_600_000  # after which a retry no longer starts
-RESET_WAIT_MAX_MS: Final = 6 * 3_600_000  # no retry waits longer for a limit's end
-SIGHTING_FRESH_MS: Final = 75_000  # `cowboy pr wait` polls more often
+RETRY_WAIT_MS: Final = 3_600_000  # an automatic retry that is this late no longer starts
+RESET_WAIT_MAX_MS: Final = 6 * 3_600_000  # no retry waits longer for a usage limit to reset
+SIGHTING_FRESH_MS: Final = 75_000  # a running `cowboy pr wait` reads more often than this
 SHOWN_MAX: Final = 5000
+UPKEEP_INTERVAL_S: Final = 3600.0
 
 
-class Worker(NamedTuple):
-    """A conversation that is not idle. Unless it `has_turn`, only background work goes on."""
+class BusyConversation(NamedTuple):
+    """A conversation whose agent is running, and so may be working on a pull request.
+
+    It runs a turn, or a background command, subagent or timer.
+    """
 
     channel: Channel
     project: str
-    has_turn: bool
-    read_branch: Callable[[], Awaitable[str]]
+    has_turn: bool  # False if only background work goes on
+    read_branch: Callable[[], Awaitable[str]]  # asks git for its clone's current branch
 
 
 class Follower:
-    """The followed pull requests of one source. No failure here fails a person's request."""
+    """Watches the pull requests that an agent has opened, and reports their checks and reviews.
+
+    It owns their stored records and each project's poller. The runner calls `begin_request`
+    before each request and `end_message` before each message to the chat. From these it learns
+    which pull requests exist and are being worked on, and it decides whether the agent gets a
+    follow-up turn to fix one. No failure here fails a person's request. `scope` is the agent and
+    the source of its requests.
+    """
 
     def __init__(
         self,
@@ -54,225 +68,341 @@ class Follower:
         channels: Path,
         git: Git,
         spool: Spool,
-        list_workers: Callable[[], Iterable[Worker]],
+        list_busy: Callable[[], Iterable[BusyConversation]],
     ) -> None:
         agent, source = scope
         self._channels = channels
-        self._list_workers = list_workers
+        self._list_busy = list_busy
         directory = channels / f"pulls-{agent}"
-        self._shelf = Shelf(directory / source, spool)
-        self._tracker = Tracker(scope, plan, self._shelf, git.homes, self._poke)
-        means = Means(
+        self._store = RecordStore(directory / source, spool)
+        self._tracker = JournalTracker(scope, plan, self._store, git.homes, self._poll_soon)
+        context = PollerContext(
             plan=plan,
             git=git,
-            shelf=self._shelf,
-            allowances=Allowances(directory),
+            store=self._store,
+            budgets=RequestBudgets(directory),
             homes=conversations.locate_homes(agent, channels),
-            is_worked_on=self._is_worked_on,
-            is_touched=partial(self._is_worked_on, asks_git=False),
+            is_in_use=self._is_in_use,
+            may_be_in_use=partial(self._is_in_use, asks_git=False),
         )
         names = [name for name in plan.forges if tracker.is_followed(plan, name)]
-        self._pollers = {name: Poller(name, means) for name in names}
+        self._pollers = {name: Poller(name, context) for name in names}
+        labels = channels / f"labels-{agent}" / source
+        self._label_poller = LabelPoller(labels, context, spool)
         self._tasks: list[asyncio.Task[None]] = []
         self._in_commands: set[Path] = set()  # conversations whose next reply is not the model's
 
     def start(self) -> None:
-        """Call it once the spool has started."""
-        self._shelf.resume()
-        self._tracker.catch_up_all(self._channels, adopts=bool(self._pollers))
-        for record in list(self._shelf.records.values()):
+        """Catch up with what happened before this runner started, and begin to poll.
+
+        The spool, which queues messages for the chat, must have started, because this can send
+        some.
+        """
+        self._store.resume()
+        self._tracker.catch_up_all(self._channels, adopts_old_journals=bool(self._pollers))
+        for record in list(self._store.records.values()):
             if record.project not in self._pollers and not record.skips_past:
                 self._save(record._replace(skips_past=True))
         for poller in self._pollers.values():
             self._tasks.append(report_errors(asyncio.create_task(poller.keep_polling())))
+        self._tasks.append(report_errors(asyncio.create_task(self._keep_records_current())))
+        self._tasks += self._label_poller.start()
+
+    async def _keep_records_current(self) -> None:
+        """Renew the records that are polled and expire the others, until cancelled."""
+        while True:
+            pollers = self._pollers.values()
+            polled = {record.key for poller in pollers for record in poller.list_records()}
+            for record in list(self._store.records.values()):
+                with contextlib.suppress(OSError):  # the next round tries again
+                    if record.key in polled:
+                        self._store.renew(record)
+                    else:
+                        self._store.expire(record)
+            await asyncio.sleep(UPKEEP_INTERVAL_S)
 
     async def close(self) -> None:
+        """Stop polling."""
         for task in self._tasks:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
 
     def list_faults(self) -> list[Finding]:
-        return [fault for poller in self._pollers.values() for fault in poller.list_faults()]
+        """Return the problems of records and polls, for the doctor and the operator's alerts."""
+        faults = self._store.list_faults() + self._label_poller.list_faults()
+        for poller in self._pollers.values():
+            faults += poller.list_faults()
+        return faults
 
     def is_followed(self, project: str, branch: str) -> bool:
+        """Whether this branch has a pull request that is being followed."""
         poller = self._pollers.get(project)
-        return poller is not None and any(one.branch == branch for one in poller.list_records())
+        followed = poller.list_records() if poller else []
+        return any(record.branch == branch and not record.is_closed for record in followed)
 
     # ------------------------------------------------------------ requests
 
     def admit_turn(self, channel: Channel, request: PrepareRequest) -> str | None:
-        """Prepare a follow-up's conversation, and return its home. None if nothing may run there.
+        """Accept a job that asks the agent to fix a pull request, and prepare its conversation.
 
-        Raises `OSError`.
+        Return the name of the home directory in which it runs. Return None if the job matches no
+        event of a followed pull request, or its chat no longer has that home. Raises `OSError`.
         """
-        record = self._shelf.records.get(request.origin.pull)
-        if record is None or not turns.is_from_its_chat(record, request):
+        record = self._store.records.get(request.origin.pull)
+        if record is None or not turns.is_valid_follow_up(record, request):
             return None
         turns.prepare_conversation(channel, record)
         return record.address.home
 
-    async def begin_request(self, channel: Channel, request: PrepareRequest) -> Verdict:
-        chat = request.origin
-        if not (request.order.text or request.files):
+    async def begin_request(self, channel: Channel, request: PrepareRequest) -> TurnDecision:
+        """Note that a request starts in a conversation, and decide what the agent is sent.
+
+        An ordinary request keeps its prompt. A job to fix a pull request gets its prompt here,
+        or only a reply if nothing is left to fix.
+        """
+        origin = request.origin
+        is_only_command = not (request.order.text or request.files)
+        if is_only_command:
             self._in_commands.add(channel.directory)
         else:
             self._in_commands.discard(channel.directory)
-            self.release_holds(chat.task)
+            self.release_holds(origin.task)
             if earlier := self._tracker.read_address(channel):  # this request replaces its retry
                 self.release_holds(earlier.task)
             with contextlib.suppress(OSError):  # on a full disk, the proxy refuses every push
                 self._tracker.begin_request(channel, request)
-                if not (chat.retry or request.resumed):
+                continues_earlier_work = origin.retry or request.resumed
+                if not continues_earlier_work:
                     channel.remove_records(records.FORGE_SIGHTINGS)
-        if not chat.pull:
-            return Verdict(prompt=request.prompt)
+        if not origin.pull:
+            return TurnDecision(prompt=request.prompt)
         try:
-            return await self._judge_turn(channel, request)
+            return await self._decide_turn(channel, request)
         except OSError:
-            return Verdict(reply=texts.NOT_RECORDED)
+            return TurnDecision(reply=texts.NOT_RECORDED)
 
-    async def _judge_turn(self, channel: Channel, request: PrepareRequest) -> Verdict:
+    async def _decide_turn(self, channel: Channel, request: PrepareRequest) -> TurnDecision:
+        """Return the prompt of a job to fix a pull request, or its reply if it must not run.
+
+        A new turn starts only if a fresh read of the forge still calls for it, and no other
+        request uses the pull request. The retry of a started turn skips those checks. Raises
+        `OSError`.
+        """
         event = request.origin.pull_event
-        record = self._shelf.records.get(request.origin.pull)
+        record = self._store.records.get(request.origin.pull)
         poller = self._pollers.get(record.project) if record else None
-        refusal = Verdict(reply=turns.format_refusal(request))
-        if record is None or poller is None or event not in record.issued:
+        refusal = TurnDecision(reply=turns.format_refusal(request))
+        if record is None or poller is None or event not in record.turn_events:
             return refusal
-        if event in record.started:
+        if event in record.started_events:
             if not poller.may_fix:
-                return Verdict(reply=texts.NOT_CONTINUED)
-            return Verdict(prompt=turns.continue_turn(record, request))
+                return TurnDecision(reply=texts.NOT_CONTINUED)
+            return TurnDecision(prompt=turns.build_retry_prompt(record, request))
         is_fresh = poller.may_fix and await poller.refresh(record) is not None
-        may_start = is_fresh and not await self._is_worked_on(record, but=channel)
-        record = self._shelf.records.get(record.key)
-        if record is None or event not in record.issued:
+        may_start = is_fresh and not await self._is_in_use(record, excluding=channel)
+        record = self._store.records.get(record.key)  # it may have changed during these waits
+        if record is None or event not in record.turn_events:
             return refusal
         if not may_start:  # a later turn takes the event
-            turns.return_event(self._shelf, record, event)
-            return Verdict(reply=QUIET_REPLY)
-        prompt = turns.start_turn(self._shelf, record, event)
-        return Verdict(prompt=prompt) if prompt else refusal
+            turns.release_event(self._store, record, event)
+            return TurnDecision(reply=QUIET_REPLY)
+        prompt = turns.start_turn(self._store, record, event)
+        return TurnDecision(prompt=prompt) if prompt else refusal
 
     def end_message(
         self,
         channel: Channel,
         result: RunResult,
         entries: Sequence[journal.Entry],
-        findings: Mapping[str, push_texts.Finding],
+        statuses: Mapping[str, Status],
     ) -> None:
-        """Learn from a conversation's message, and from what its line says."""
-        self._tracker.catch_up(channel, _list_lost_results(entries, findings))
+        """Update the stored pull requests before a conversation sends a message to its chat.
+
+        `entries` are the pushes that the message reports, and `statuses` what the forge has just
+        said about their branches. What a reply covers is not reported again. After a failure
+        that may be retried, news of the pull request waits for the retry.
+        """
+        self._tracker.catch_up(channel, _infer_missing_entries(entries, statuses))
         is_command = channel.directory in self._in_commands
         self._in_commands.discard(channel.directory)
         has_replied = result.outcome == RunOutcome.COMPLETED
+        may_be_retried = bool(result.failure.safe_stop_ms)
         shown = {} if is_command else _read_sightings(channel).comments
         poller = self._pollers.get(str(channel.read_record(records.PROJECT).get("name")))
         home = conversations.read_home(channel)
+        if poller:
+            self._look_for_reopened(channel, poller.project, shown, statuses)
         for record in poller.list_records() if poller else ():
-            if record.address.home != home:
+            if record.address.home != home or record.is_closed:
                 continue
             if has_replied:
-                self._note_reply(record, shown.get(record.number, []), findings)
-            elif result.failure.safe_stop_ms and self._has_touched(channel, record):
-                self._hold(record, channel, result)
-            if record.branch in findings or news.list_unreported(record):
-                self._poke(record.project)
-        if result.outcome not in REPLY_OUTCOMES and not result.failure.safe_stop_ms:
-            with contextlib.suppress(OSError):  # no reply will deal with what it has read
+                self._record_reply(record, shown.get(record.number, []), statuses)
+            elif may_be_retried and self._is_request_about(channel, record):
+                self._hold_for_retry(record, channel, result)
+            if record.branch in statuses or event_rules.list_unreported(record):
+                self._poll_soon(record.project)
+        if result.outcome not in REPLY_OUTCOMES and not may_be_retried:
+            with contextlib.suppress(OSError):  # no reply will deal with what the agent has read
                 channel.remove_records(records.FORGE_SIGHTINGS)
 
+    def record_cost(self, channel: Channel, cost: TaskCost) -> None:
+        """Count a task's total for each pull request that it has pushed or follows up."""
+        project = channel.read_record(records.PROJECT).get("name")
+        followed_up = channel.read_record(records.FOLLOW_UP).get("number")
+        home = conversations.read_home(channel)
+        for record in list(self._store.records.values()):
+            if (record.project, record.address.home) != (project, home):
+                continue
+            has_pushed = cost.task == record.address.task or cost.task in record.task_costs
+            if not has_pushed and record.number != followed_up:
+                continue
+            micros = max(record.task_costs.get(cost.task, 0), cost.micros)
+            updated = record._replace(
+                task_costs={**record.task_costs, cost.task: micros},
+                has_unpriced_cost=record.has_unpriced_cost or cost.has_unpriced,
+            )
+            if updated != record:
+                self._save(updated)
+
     def release_holds(self, task: str) -> None:
-        """The task's retry has begun, or will never come."""
-        for record in list(self._shelf.records.values()):
+        """Let pull requests' news flow again that has waited for this failed task's retry.
+
+        That retry has begun, or will never come.
+        """
+        for record in list(self._store.records.values()):
             if record.held_until_ms and record.held_by == task:
                 self._save(record._replace(held_until_ms=0, held_by=""))
-                self._poke(record.project)
+                self._poll_soon(record.project)
 
     def end_following(self, sender: bytes, channels: Sequence[bytes]) -> None:
-        """The sender has lost access to these chats."""
-        for record in list(self._shelf.records.values()):
+        """Stop following a sender's pull requests in these chats, where they have lost access."""
+        for record in list(self._store.records.values()):
             address = record.address
             if os.fsencode(address.sender) == sender and os.fsencode(address.channel) in channels:
                 self._save(record._replace(has_lost_access=True))
 
     async def list_pulls(self, home: str, room: str) -> list[Entry]:
-        """Return those of a chat's home. A group keeps its own through a room upgrade."""
-        for worker in self._list_workers():
-            self._tracker.catch_up(worker.channel)
+        """Return a chat's open pull requests for `!pulls`, those that need the person first.
+
+        They are the ones that were pushed from the chat's home directory. A group also gets
+        those that were pushed from its room, so that it keeps them through a room upgrade.
+        """
+        for busy in self._list_busy():
+            self._tracker.catch_up(busy.channel)
         entries = []
         for poller in self._pollers.values():
             for record in poller.list_records():
                 address = record.address
-                is_groups = bool(room) and address.room == room and not address.audience
-                has_ended = record.view is not None and not record.view.status.is_open
-                if (address.home == home or is_groups) and not has_ended:
-                    is_worked_on = await self._is_worked_on(record, asks_git=False)
-                    entry = overview.describe_record(record, wall_ms(), is_worked_on=is_worked_on)
+                is_same_room = bool(room) and address.room == room
+                is_from_this_group = is_same_room and not address.audience
+                belongs_to_chat = address.home == home or is_from_this_group
+                has_ended = record.snapshot is not None and not record.snapshot.status.is_open
+                if belongs_to_chat and not has_ended:
+                    is_in_use = await self._is_in_use(record, asks_git=False)
+                    staleness = poller.explain_staleness(record)
+                    entry = overview.describe_record(
+                        record, wall_ms(), is_in_use=is_in_use, staleness=staleness
+                    )
                     entries.append(entry)
         return sorted(entries, key=lambda entry: (not entry.needs_person, -entry.number))
 
     # ------------------------------------------------------------ records
 
-    def _note_reply(
-        self, record: Followed, shown: list[str], findings: Mapping[str, push_texts.Finding]
+    def _look_for_reopened(
+        self, channel: Channel, project: str, read: Iterable[int], statuses: Mapping[str, Status]
     ) -> None:
-        """The reviews that the turn has printed are dealt with, and the chat has read its line."""
+        """Poll the closed pull requests again that a conversation has read, or has seen open.
+
+        `read` has the numbers of the former, and `statuses` what the forge says of its branches.
+        """
+        numbers = set(read)
+        for branch, status in statuses.items():
+            if status.pull and status.is_open:
+                numbers.add(status.pull.number)
+                self._tracker.resume_reopened(channel, branch, status.pull.number)
+        for record in list(self._store.records.values()):
+            if record.is_closed and record.project == project and record.number in numbers:
+                self._save(record._replace(changed_ms=wall_ms()))
+                self._poll_soon(project)
+
+    def _record_reply(
+        self, record: PullRecord, shown: list[str], statuses: Mapping[str, Status]
+    ) -> None:
+        """Record what the agent's reply has dealt with, so that no later notice repeats it.
+
+        That is the comments that the agent has read (`shown`), and passed checks, which the reply's
+        last line tells the chat.
+        """
         if shown:
             record = record._replace(
-                shown=list(dict.fromkeys([*record.shown, *shown]))[-SHOWN_MAX:]
+                shown_comments=list(dict.fromkeys([*record.shown_comments, *shown]))[-SHOWN_MAX:]
             )
-        finding = findings.get(record.branch)
-        success = news.name_success(finding.status) if finding else ""
+        status = statuses.get(record.branch)
+        success = event_rules.name_passed_condition(status) if status else ""
         if success and success not in record.reported:
             record = record._replace(reported=[*record.reported, success])
         self._save(record)
 
-    def _hold(self, record: Followed, channel: Channel, result: RunResult) -> None:
-        """A follow-up's later turns wait behind its retry anyway."""
+    def _hold_for_retry(self, record: PullRecord, channel: Channel, result: RunResult) -> None:
+        """Hold back a pull request's news until the failed request that used it is retried."""
         address = self._tracker.read_address(channel)
+        if address is None or not address.task:
+            return
+        if channel.has_record(records.FOLLOW_UP):  # its later turns queue behind the retry anyway
+            return
         retry_ms = max(result.failure.resets_at_ms, wall_ms())
-        is_retried = retry_ms - wall_ms() <= RESET_WAIT_MAX_MS
-        if address and address.task and is_retried and not channel.has_record(records.FOLLOW_UP):
+        will_be_retried = retry_ms - wall_ms() <= RESET_WAIT_MAX_MS
+        if will_be_retried:
             until_ms = retry_ms + RETRY_WAIT_MS
             self._save(record._replace(held_until_ms=until_ms, held_by=address.task))
 
-    def _save(self, record: Followed) -> None:
+    def _save(self, record: PullRecord) -> None:
+        """Store the pull request's record, and ignore a failure to write it."""
         with contextlib.suppress(OSError):  # on a full disk, the chat may be told twice
-            self._shelf.save(record)
+            self._store.save(record)
 
-    def _poke(self, project: str) -> None:
+    def _poll_soon(self, project: str) -> None:
         if poller := self._pollers.get(project):
-            poller.poke()
+            poller.poll_soon()
 
-    async def _is_worked_on(
-        self, record: Followed, but: Channel | None = None, *, asks_git: bool = True
+    async def _is_in_use(
+        self, record: PullRecord, excluding: Channel | None = None, *, asks_git: bool = True
     ) -> bool:
-        """Whether a request of its home is on its branch, has pushed or read it, or awaits it."""
+        """Whether a request is working on this pull request, or is waiting for a retry to do so.
+
+        Only the conversations of its project and home directory count, except `excluding`.
+        Without `asks_git` no process is started, so this misses a request that has only checked
+        out the branch.
+        """
         if wall_ms() < record.held_until_ms:
             return True
-        for worker in list(self._list_workers()):
-            channel = worker.channel
-            place = (worker.project, conversations.read_home(channel))
-            is_excepted = but is not None and but.directory == channel.directory
+        for busy in list(self._list_busy()):
+            channel = busy.channel
+            place = (busy.project, conversations.read_home(channel))
+            is_excepted = excluding is not None and excluding.directory == channel.directory
             if is_excepted or place != (record.project, record.address.home):
                 continue
             self._tracker.catch_up(channel)
-            if await self._works_on(worker, self._shelf.records.get(record.key, record), asks_git):
+            if await self._is_used_by(busy, self._store.records.get(record.key, record), asks_git):
                 return True
         return False
 
-    async def _works_on(self, worker: Worker, record: Followed, asks_git: bool) -> bool:
-        """Of background work, only a running `cowboy pr wait` counts."""
-        if not worker.has_turn:
-            seen = _read_sightings(worker.channel)
-            return record.number in seen.comments and wall_ms() - seen.at_ms < SIGHTING_FRESH_MS
-        if self._has_touched(worker.channel, record):
-            return True
-        return asks_git and await worker.read_branch() == record.branch
+    async def _is_used_by(self, busy: BusyConversation, record: PullRecord, asks_git: bool) -> bool:
+        """Whether this busy conversation is working on the pull request.
 
-    def _has_touched(self, channel: Channel, record: Followed) -> bool:
-        """Whether the conversation's latest request is about this pull request."""
+        A turn is if its request is about the pull request or, with `asks_git`, its clone is on
+        that branch. Between turns, only a background `cowboy pr wait` counts.
+        """
+        if not busy.has_turn:
+            seen = _read_sightings(busy.channel)
+            return record.number in seen.comments and wall_ms() - seen.at_ms < SIGHTING_FRESH_MS
+        if self._is_request_about(busy.channel, record):
+            return True
+        return asks_git and await busy.read_branch() == record.branch
+
+    def _is_request_about(self, channel: Channel, record: PullRecord) -> bool:
+        """Whether the conversation's last request pushed, read or follows up the pull request."""
         if channel.read_record(records.FOLLOW_UP).get("number") == record.number:
             return True
         address = self._tracker.read_address(channel)
@@ -283,18 +413,23 @@ class Follower:
 
 
 def _read_sightings(channel: Channel) -> sightings.Sightings:
+    """Return which pull requests and comments the conversation's current request has read."""
     return sightings.read_sightings(channel.locate_record(records.FORGE_SIGHTINGS))
 
 
-def _list_lost_results(
-    entries: Sequence[journal.Entry], findings: Mapping[str, push_texts.Finding]
+def _infer_missing_entries(
+    entries: Sequence[journal.Entry], statuses: Mapping[str, Status]
 ) -> list[journal.Entry]:
-    """A kill can come between a push, or a pull request's creation, and its entry."""
+    """Return the pushes and opened pull requests that the forge confirms, but the log lacks.
+
+    A kill can come between a push, or a pull request's creation, and the entry that logs its
+    result.
+    """
     results = []
     for entry in entries:
-        if entry.branch not in findings:
+        if entry.branch not in statuses:
             continue
-        status = findings[entry.branch].status
+        status = statuses[entry.branch]
         if entry.step is Step.OPENING and status.pull and status.is_open:
             results.append(journal.Entry(Step.OPENED, entry.branch, url=status.pull.url))
         elif entry.step is Step.PUSHING and entry.commit == status.commit:

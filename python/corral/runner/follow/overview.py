@@ -1,49 +1,78 @@
 """Describe a followed pull request for `!pulls`. No I/O."""
 
-from corral.core.wire.pulls import Entry
-from corral.runner.follow import news
-from corral.runner.follow.news import Kind
-from corral.runner.follow.records import Followed
-from corral.runner.follow.views import View
+from corral.core.wire.pulls import TEXT_MAX_CHARS, Entry
+from corral.runner.follow import event_rules
+from corral.runner.follow.event_rules import ConditionKind
+from corral.runner.follow.records import PullRecord
+from corral.runner.follow.snapshots import Snapshot
 from corral.runner.forge.status_texts import describe_status
+from corral.runner.spending.texts import format_estimate
 
 
-def describe_record(record: Followed, now_ms: int, *, is_worked_on: bool) -> Entry:
-    view = record.view
-    if view is None or view.status.pull is None:
+def describe_record(
+    record: PullRecord, now_ms: int, *, is_in_use: bool, staleness: str = ""
+) -> Entry:
+    """Return a pull request's entry for the chat command `!pulls`, as of the last poll.
+
+    `is_in_use` says whether the agent is working on it now, and `staleness` why polls do not
+    update it, if they do not.
+    """
+    snapshot = record.snapshot
+    cost = _describe_cost(record)
+    if snapshot is None or snapshot.status.pull is None:
+        status = f"Its state is unknown, because {staleness}." if staleness else ""
+        status = f"{status} {cost}".strip()
         return Entry(
-            record.key, record.number, record.url, "", status="", needs_person=False, age_s=None
+            record.key, record.number, record.url, "", status, needs_person=False, age_s=None
         )
-    sentences = [describe_status(view.status), _describe_reviews(view)]
-    if view.status.pull.is_draft:
+    sentences = [describe_status(snapshot.status), _describe_reviews(snapshot)]
+    if snapshot.status.pull.is_draft:
         sentences.insert(0, "It is a draft.")
-    if is_worked_on:
+    if staleness:  # first, because a long status is cut
+        sentences.insert(0, f"These facts are stale, because {staleness}.")
+    if is_in_use:
         sentences.append("The agent is working on it.")
     return Entry(
         pull=record.key,
         number=record.number,
         url=record.url,
-        title=view.status.pull.title,
-        status=" ".join(filter(None, sentences)),
-        needs_person=not is_worked_on and _waits_for_person(record, view),
+        title=snapshot.status.pull.title,
+        status=_end_with(" ".join(filter(None, sentences)), cost),
+        needs_person=not is_in_use and _waits_for_person(record, snapshot),
         age_s=max(now_ms - record.read_ms, 0) // 1000,
     )
 
 
-def _describe_reviews(view: View) -> str:
-    if view.status.changes_requested_by:
+def _describe_cost(record: PullRecord) -> str:
+    """Return one sentence on what the work on a pull request has cost, or "" if none is known."""
+    if not record.task_costs:
+        return ""
+    amount = sum(record.task_costs.values()) / 1_000_000
+    return f"Cost so far: {format_estimate(amount, has_unpriced=record.has_unpriced_cost)}."
+
+
+def _end_with(status: str, last: str) -> str:
+    """Add a sentence to the status, which is cut so that the bridge cuts nothing of it."""
+    if not last:
+        return status
+    return f"{status[: TEXT_MAX_CHARS - len(last) - 1]} {last}".strip()
+
+
+def _describe_reviews(snapshot: Snapshot) -> str:
+    """Return one sentence on the reviews' verdict, or "" if there is no review."""
+    if snapshot.status.changes_requested_by:
         return "A writer has requested changes."
-    if view.status.approved_by:
+    if snapshot.status.approved_by:
         return "A writer has approved it."
-    return "It has a review." if view.reviews else ""
+    return "It has a review." if snapshot.reviews else ""
 
 
-def _waits_for_person(record: Followed, view: View) -> bool:
-    """Otherwise it waits for its checks, or for an event that is about to come."""
-    unreported = [news.find_kind(one) for one in news.list_unreported(record)]
-    if any(kind is not Kind.PASSED for kind in unreported):
+def _waits_for_person(record: PullRecord, snapshot: Snapshot) -> bool:
+    """Whether a person must act next, as no checks run and no news is about to be sent."""
+    unreported = [event_rules.find_kind(one) for one in event_rules.list_unreported(record)]
+    if any(kind is not ConditionKind.PASSED for kind in unreported):
         return False
-    if view.status.has_conflict or view.status.failed:
+    if snapshot.status.has_conflict or snapshot.status.failed:
         return True
-    has_unread_review = any(not set(one.parts) <= set(record.shown) for one in view.reviews)
-    return has_unread_review or not view.status.running
+    has_unread_review = not all(map(record.has_shown, snapshot.reviews))
+    return has_unread_review or not snapshot.status.running

@@ -1,30 +1,65 @@
-"""One poll of a repository: read an `Order` from standard input, and print its `Outcome`.
+"""The child process that polls a repository once.
 
-It is a process of its own, because the runner has no TLS, and so that nothing stays in memory.
+It reads a `PollRequest` from standard input, and prints a `PollResult`. It is a process of its own
+because the runner has no TLS, and so that nothing stays in memory between polls.
+
+After a read has failed, the poll reads the repository itself. If that fails too, the fault is the
+forge's or the network's, and the poll ends. Otherwise it concerns only that one pull request.
 """
 
 import asyncio
 import json
-import re
 import sys
 from collections.abc import Awaitable
 from http import HTTPStatus
+from pathlib import Path
 from typing import Final
 
-from corral.runner.follow.orders import Order, Outcome, Subject, parse_order
-from corral.runner.follow.views import Depth, View, add_reviews
-from corral.runner.forge import readings
+from corral.core.clock import mono_s, wall_ms
+from corral.runner.follow.poll_messages import (
+    PollRequest,
+    PollResult,
+    PollTarget,
+    parse_poll_request,
+)
+from corral.runner.follow.quotas import update_quotas
+from corral.runner.follow.snapshots import ReadDepth, Snapshot, add_reviews
+from corral.runner.forge import fact_readers, named_json, stacks
 from corral.runner.forge.api.base import Forge
-from corral.runner.forge.api.client import ForgeError
-from corral.runner.forge.api.forges import SHAPE_ERRORS, open_forge
+from corral.runner.forge.api.client import SHAPE_ERRORS, ForgeError
+from corral.runner.forge.api.forges import open_forge
+from corral.runner.forge.api.response_cache import ResponseCache
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.routes import hide_token
-from corral.runner.forge.status import Facts, Status, make_status
+from corral.runner.forge.status import ChecksResult, Facts, Status, identify_failures, make_status
 
-TIMEOUT_S: Final = 50.0
+TIMEOUT_S: Final = 80.0
+START_MAX_S: Final = 35.0  # no read starts later in a poll, so that its results are not held up
+READ_TIMEOUT_S = 20.0  # for one pull request, or the list
+RETRY_TIMEOUT_S = 35.0  # for one that has failed before, or is read alone
+PROBE_TIMEOUT_S: Final = 10.0
+SNAPSHOT_MAX_BYTES: Final = 1024 * 1024
+REREAD_MARGIN_MS: Final = 5000
+_READ_ERRORS: Final = (ForgeError, TimeoutError, RecursionError, ArithmeticError, *SHAPE_ERRORS)
 _REFUSALS: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
-_EVENT: Final = re.compile(r" \((push|pull_request\w*)\)\Z")  # ends a check's name on Gitea
-_CHECK_FIELDS: Final = ("checks", "check_count", "failed", "cancelled", "running", "waiting")
+# A forge sends these for a repository that has moved. Other redirects lead to a proxy's login page.
+_MOVES: Final = (
+    HTTPStatus.MOVED_PERMANENTLY,
+    HTTPStatus.TEMPORARY_REDIRECT,
+    HTTPStatus.PERMANENT_REDIRECT,
+)
+_ENDED_CHECKS: Final = (ChecksResult.PASSED, ChecksResult.FAILED)
+_CHECK_FIELDS: Final = (
+    "checks",
+    "check_count",
+    "failed",
+    "cancelled",
+    "running",
+    "waiting",
+    "missing",
+    "unstarted",
+    "reason",
+)
 _REVIEW_FIELDS: Final = (
     "approved_by",
     "may_be_approved",
@@ -34,173 +69,398 @@ _REVIEW_FIELDS: Final = (
 
 
 def main() -> None:
-    order = parse_order(json.load(sys.stdin))
-    outcome = asyncio.run(run_poll(order))
-    sys.stdout.buffer.write(hide_token(order.route, json.dumps(outcome).encode()))
+    """Read a `PollRequest` from stdin, poll the forge, and print the `PollResult` as JSON."""
+    request = parse_poll_request(json.load(sys.stdin))
+    result = asyncio.run(run_poll(request))
+    sys.stdout.buffer.write(hide_token(request.route, json.dumps(result).encode()))
 
 
-async def run_poll(order: Order) -> Outcome:
-    """A failure or the timeout keeps what was read by then."""
+async def run_poll(request: PollRequest) -> PollResult:
+    """Read the current status and reviews of the requested pull requests from the forge.
+
+    After an error of the forge or the timeout, the result has what was read until then.
+    """
     poll = None
-    outcome = Outcome()
+    result = PollResult()
     try:
-        async with open_forge(order.route) as forge, asyncio.timeout(TIMEOUT_S):
-            poll = _Poll(forge, order)
-            outcome = Outcome(is_complete=await poll.read_all())
-    except ForgeError as error:
-        is_refused = error.status in _REFUSALS or 300 <= error.status < HTTPStatus.BAD_REQUEST
-        outcome = Outcome(refusal=str(error) if is_refused else "", wait_s=error.wait_s)
-    except TimeoutError:
-        pass
-    return poll.complete(outcome) if poll else outcome
+        async with open_forge(request.route) as forge, asyncio.timeout(TIMEOUT_S):
+            if request.response_cache and forge.has_conditional_requests:
+                forge.client.cache = ResponseCache(Path(request.response_cache), request.route)
+                forge.client.cache.remove_unused()
+            poll = _Poll(forge, request)
+            result = PollResult(is_complete=await poll.read_all())
+    except (ForgeError, TimeoutError) as error:
+        result = describe_failure(error)
+    return poll.complete_result(result) if poll else result
+
+
+def describe_failure(error: ForgeError | TimeoutError) -> PollResult:
+    """Return the result of a poll that this error has ended."""
+    if isinstance(error, TimeoutError):
+        return PollResult(error="the forge does not respond in time")
+    result = PollResult(wait_s=error.wait_s)
+    if error.status in (*_REFUSALS, *_MOVES):
+        return result._replace(refusal=str(error))
+    if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+        return result._replace(error=str(error))
+    return result
 
 
 class _Poll:
-    """The readings of one poll so far."""
+    """One poll in progress, which reads pull requests' status and reviews from the forge."""
 
-    def __init__(self, forge: Forge, order: Order) -> None:
+    def __init__(self, forge: Forge, request: PollRequest) -> None:
         self._forge = forge
-        self._order = order
-        self._views: dict[int, View | None] = {}
+        self._request = request
+        self._snapshots: dict[int, Snapshot | None] = {}
         self._tried: set[int] = set()
         self._checked: list[int] = []
+        self._unchanged: list[int] = []
         self._bases: dict[str, str] = {}
-        self._base_failures: dict[str, set[str]] = {}
+        self._base_failures: dict[str, set[tuple[str, str]]] = {}
         self._list_requests = 0
         self._refusal = ""
+        self._errors: dict[int, str] = {}
+        self._part_error = ""  # of the pull request that is being read
+        self._started_s = mono_s()
 
-    def complete(self, outcome: Outcome) -> Outcome:
-        return outcome._replace(
-            views=self._views,
+    def complete_result(self, result: PollResult) -> PollResult:
+        """Add the pull requests read so far, and the API calls spent, to the poll's result.
+
+        `result` says only how the poll has ended, so an error loses nothing that was read before
+        it.
+        """
+        return result._replace(
+            snapshots=self._snapshots,
+            errors=self._errors,
             checked=self._checked,
+            unchanged=self._unchanged,
             requests=self._forge.client.requests,
             list_requests=self._list_requests,
-            refusal=outcome.refusal or self._refusal,
+            refusal=result.refusal or self._refusal,
+            wait_s=max(result.wait_s, self._forge.client.wait_s),
+            limits=self._forge.client.limits,
         )
 
     async def read_all(self) -> bool:
-        """Read what has changed first, then what is due. Return whether nothing is left."""
-        order = self._order
-        client = self._forge.client
-        changed = await self._list_changed() if order.uses_list else []
-        due = [subject for subject in order.subjects if subject.depth]
-        moved = await self._list_on_moved_bases() if order.uses_list else []
-        for subject in (*changed, *due, *moved):
-            if subject.number not in self._tried:
-                if self._tried and client.requests >= order.requests_max:
-                    return False
-                await self._read(subject)
-        for subject in order.subjects:
-            if client.requests < order.spare_requests and subject.number not in self._tried:
-                await self._read(subject._replace(depth=Depth.CHECKS))
+        """Read pull requests until the API calls run out. Return whether all due were tried.
+
+        The changed ones come first, then the due ones, then those whose base has moved, then those
+        that can wait, and then those that failed last time. At least one is read, whatever the
+        limit. Those that can wait get only spare requests, as do the checks of the rest.
+        """
+        request = self._request
+        due = [target for target in request.targets if target.depth and not target.can_wait]
+        if request.uses_list:
+            due = await self._add_listed(due)
+        if not await self._read_due([target for target in due if not target.is_failing]):
+            return False
+        await self._read_spare(
+            [target for target in request.targets if target.can_wait and target.depth]
+        )
+        if not await self._read_due([target for target in due if target.is_failing]):
+            return False
+        await self._read_spare([one for one in request.targets if not _has_ended(one.snapshot)])
         return True
 
-    async def _list_changed(self) -> list[Subject]:
+    async def _read_due(self, targets: list[PollTarget]) -> bool:
+        """Read those of the targets that are not read yet, and return whether all were tried."""
+        for target in targets:
+            if target.number in self._tried:
+                continue
+            if self._tried and not self._has_requests(self._request.requests_max):
+                return False
+            await self._read(target)
+        return True
+
+    async def _read_spare(self, targets: list[PollTarget]) -> None:
+        """Read at least the checks of these targets, while there are spare requests."""
+        for target in targets:
+            if not self._has_spare_requests():
+                return
+            if target.number not in self._tried:
+                await self._read(_deepen(target, ReadDepth.CHECKS))
+
+    def _has_spare_requests(self) -> bool:
+        return self._has_requests(self._request.spare_requests, kept_share=0.5)
+
+    def _has_requests(self, requests_max: int, kept_share: float = 0) -> bool:
+        """Whether the poll has made fewer requests than this, and has time and quota for more.
+
+        `kept_share` of each limit's bucket must stay unused.
+        """
+        if mono_s() - self._started_s >= START_MAX_S:
+            return False
+        client = self._forge.client
+        quotas = update_quotas(self._request.quotas, client.limits, wall_ms()).values()
+        has_quotas = all(quota.level > quota.size * kept_share for quota in quotas)
+        return has_quotas and client.requests < requests_max
+
+    async def _add_listed(self, due: list[PollTarget]) -> list[PollTarget]:
+        """Return the due pull requests, with those that the list or a moved base calls for.
+
+        One pull request can spoil the list or its base's response. Then each is read by itself.
+        """
+        try:
+            async with asyncio.timeout(READ_TIMEOUT_S):
+                return [*await self._list_changed(), *due, *await self._list_on_moved_bases()]
+        except _READ_ERRORS as error:
+            if isinstance(error, ForgeError) and error.status == HTTPStatus.FORBIDDEN:
+                raise
+            await self._raise_unless_isolated(error)
+        return [*due, *(_deepen(target, ReadDepth.PULL) for target in self._request.targets)]
+
+    async def _raise_unless_isolated(self, error: Exception) -> None:
+        """End the poll if this error is a rate limit, or the repository cannot be read either."""
+        if isinstance(error, ForgeError) and (
+            error.wait_s or error.status == HTTPStatus.UNAUTHORIZED
+        ):
+            raise error
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            repository = await self._forge.client.call("GET", "")
+        if not isinstance(repository, dict) or "default_branch" not in repository:
+            raise ValueError("no repository")  # `open_forge` words this
+
+    async def _list_changed(self) -> list[PollTarget]:
+        """Return the pull requests that have changed or ended, by the forge's list of open ones."""
         try:
             pulls = {pull.number: pull for pull in await self._forge.list_open_pulls()}
         finally:
             self._list_requests = self._forge.client.requests
-        return [
-            subject._replace(depth=Depth.ALL)
-            for subject in self._order.subjects
-            if subject.view and _has_changed(subject.view, pulls.get(subject.number))
-        ]
-
-    async def _list_on_moved_bases(self) -> list[Subject]:
-        """A new conflict changes nothing in the list."""
-        moved = []
-        for subject in self._order.subjects:
-            view = subject.view
-            if view is None or view.status.pull is None:
+        changed = []
+        for target in self._request.targets:
+            if target.snapshot is None:
                 continue
-            if view.base_commit != await self._read_base(view.status.pull.base):
-                moved.append(subject._replace(depth=Depth.PULL))
+            if _has_changed(target.snapshot, pulls.get(target.number)):
+                changed.append(target._replace(depth=ReadDepth.ALL))
+            else:
+                self._unchanged.append(target.number)
+        return changed
+
+    async def _list_on_moved_bases(self) -> list[PollTarget]:
+        """Return the pull requests whose base branch has got new commits since the last poll.
+
+        They may now conflict, which the list of open pull requests does not show.
+        """
+        moved = []
+        for target in self._request.targets:
+            snapshot = target.snapshot
+            if snapshot is None or snapshot.status.pull is None or _has_ended(snapshot):
+                continue
+            if snapshot.base_commit != await self._read_base(snapshot.status.pull.base):
+                moved.append(_deepen(target, ReadDepth.PULL))
         return moved
 
     async def _read_base(self, base: str) -> str:
+        """Return a base branch's commit, or "" if there is none. Each is read once in a poll."""
         if base not in self._bases:
             self._bases[base] = await self._forge.read_branch(base) or ""
         return self._bases[base]
 
-    async def _read(self, subject: Subject) -> None:
-        """A pull request on which the forge fails does not hold up the others."""
-        self._tried.add(subject.number)
-        try:
-            self._views[subject.number] = await self._read_view(subject)
-        except ForgeError as error:
-            is_too_long = error.status == HTTPStatus.OK
-            has_failed = error.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not error.wait_s
-            if not (is_too_long or has_failed):
-                raise
-        except SHAPE_ERRORS:
-            pass
+    async def _read(self, target: PollTarget) -> None:
+        """Read one pull request's state from the forge, and keep it for the poll's result.
 
-    async def _read_view(self, subject: Subject) -> View | None:
-        pull = await self._forge.read_pull(subject.number)
+        An error that concerns only this one is noted, and does not hold up the others.
+        """
+        self._tried.add(target.number)
+        self._part_error = ""
+        may_take_long = target.is_failing or len(self._request.targets) == 1
+        try:
+            async with asyncio.timeout(RETRY_TIMEOUT_S if may_take_long else READ_TIMEOUT_S):
+                snapshot = await self._read_snapshot(target)
+            self._snapshots[target.number] = _validate(snapshot) if snapshot else None
+        except _READ_ERRORS as error:
+            await self._raise_unless_isolated(error)
+            if isinstance(error, ForgeError) and error.status == HTTPStatus.FORBIDDEN:
+                self._refusal = str(error)
+            self._part_error = _describe_error(error)
+        if self._part_error:
+            self._errors[target.number] = self._part_error
+
+    async def _read_snapshot(self, target: PollTarget) -> Snapshot | None:
+        """Read a pull request's status and reviews, or return None if it does not exist."""
+        pull = await self._forge.read_pull_state(target.number)
         if pull is None:
             return None
         pull = pull._replace(body="")
         if pull.state != "open":
-            return View(Status(pull.head, pull))
-        return await self._read_open(subject, pull)
+            self._checked.append(target.number)  # it has nothing more to read
+            if pull.state == "merged":
+                return await self._read_merged(pull)
+            return Snapshot(Status(pull.head, pull))
+        snapshot = await self._read_open(target, pull)
+        # Only a turn depends on a scheduled merge, and a whole reading precedes each turn.
+        if target.depth < ReadDepth.ALL and _is_same_status(target.snapshot, snapshot):
+            return snapshot
+        pull = await self._forge.add_scheduled_merge(pull)
+        return snapshot._replace(status=snapshot.status._replace(pull=pull))
 
-    async def _read_open(self, subject: Subject, pull: Pull) -> View:
-        forge = self._forge
-        view = subject.view or View(Status(""))
-        depth = Depth.ALL if _has_changed(view, pull) else subject.depth
-        facts = Facts(pull.head, pull)
-        if depth is Depth.ALL:  # the pull request's head can lag behind a push
-            facts = facts._replace(commit=await forge.read_branch(pull.branch) or pull.head)
-            facts = await self._read_part(readings.add_reviews(forge, facts), facts)
-        if depth >= Depth.CHECKS:
-            facts = await self._read_part(readings.add_checks(forge, facts), facts)
-            self._checked.append(subject.number)
-        status = make_status(facts)
-        if depth is Depth.PULL:
-            status = _copy_fields(view.status, status, (*_CHECK_FIELDS, "caveat"))
-        else:
-            view = view._replace(fails_on_base=await self._fails_on_base(pull, status))
-        if facts.comments is None:
-            status = _copy_fields(view.status, status, _REVIEW_FIELDS)
-            if depth is Depth.ALL:  # they could not be read
-                status = status._replace(may_be_approved=True)
-        else:
-            has_reviews = any(comment.verdict for comment in facts.comments)
-            view = add_reviews(view, facts, await forge.read_own_login() if has_reviews else "")
-        return view._replace(status=status, base_commit=self._bases.get(pull.base, ""))
-
-    async def _read_part(self, reading: Awaitable[Facts], facts: Facts) -> Facts:
-        """A part that the token may not read hides neither the others nor other pull requests."""
+    async def _read_merged(self, pull: Pull) -> Snapshot:
+        """Read where a merge has taken the work. If the forge refuses, only the base is known."""
+        snapshot = Snapshot(Status(pull.head, pull), is_stacked=True)
         try:
-            return await reading
+            if await stacks.is_main_branch(self._forge, pull.base):
+                return snapshot._replace(is_stacked=False)
+            path = await stacks.trace_merge(self._forge, pull)
         except ForgeError as error:
             if not error.is_refusal:
                 raise
-            if error.status in _REFUSALS:
-                self._refusal = str(error)
+            return snapshot
+        return snapshot._replace(lacking_base=path.lacking)
+
+    async def _read_open(self, target: PollTarget, pull: Pull) -> Snapshot:
+        """Read an open pull request's status and reviews.
+
+        The parts that the target does not ask for are copied from the previous poll.
+        """
+        forge = self._forge
+        snapshot = target.snapshot or Snapshot(Status(""))
+        depth = ReadDepth.ALL if _has_changed(snapshot, pull) else target.depth
+        facts = Facts(pull.head, pull)
+        if depth is ReadDepth.ALL:  # the pull request's head can lag behind a push
+            facts = facts._replace(commit=await forge.read_branch(pull.branch) or pull.head)
+            reread_ms = _choose_reread_ms(snapshot, pull, forge.update_throttle_s)
+            facts, reviews_error = await self._read_reviews(facts)
+            snapshot = snapshot._replace(reread_ms=reread_ms, reviews_error=reviews_error)
+        reads_checks = depth >= ReadDepth.CHECKS and not self._may_postpone_checks(target, facts)
+        if reads_checks:
+            facts = await self._read_if_allowed(fact_readers.add_checks(forge, facts), facts)
+        if depth >= ReadDepth.CHECKS:
+            self._checked.append(target.number)
+            snapshot = snapshot._replace(has_postponed_checks=not reads_checks)
+        status = make_status(facts)
+        if not reads_checks:
+            status = _copy_fields(snapshot.status, status, (*_CHECK_FIELDS, "caveat"))
+        else:
+            snapshot = snapshot._replace(fails_on_base=await self._fails_on_base(pull, facts))
+        if facts.comments is None:
+            status = _copy_fields(snapshot.status, status, _REVIEW_FIELDS)
+        else:
+            has_reviews = any(one.verdict or one.addresses_corral for one in facts.comments)
+            own_login = await forge.read_own_login() if has_reviews else ""
+            snapshot = add_reviews(snapshot, facts, own_login)
+        return snapshot._replace(status=status, base_commit=self._bases.get(pull.base, ""))
+
+    def _may_postpone_checks(self, target: PollTarget, facts: Facts) -> bool:
+        """Whether to save the requests for a changed pull request's checks, because few are left.
+
+        That is only if they have ended on this commit, as after a review. The next spare
+        requests then read them.
+        """
+        if not target.can_wait or target.snapshot is None or facts.pull is None:
+            return False
+        known = target.snapshot.status
+        has_ended = known.checks in _ENDED_CHECKS and not known.running
+        has_same_base = known.pull is not None and known.pull.base == facts.pull.base
+        if not (has_ended and has_same_base and known.commit == facts.commit):
+            return False
+        return not self._has_spare_requests() and _has_changed(target.snapshot, facts.pull)
+
+    async def _read_reviews(self, facts: Facts) -> tuple[Facts, str]:
+        """Return the facts with their reviews, or unchanged and with the forge's refusal."""
+        try:
+            return await fact_readers.add_reviews(self._forge, facts), ""
+        except ForgeError as error:
+            self._accept_refusal(error)
+            return facts, str(error)
+
+    async def _read_if_allowed(self, reading: Awaitable[Facts], facts: Facts) -> Facts:
+        """Return the result of `reading`, or the unchanged `facts` if the forge refuses that call.
+
+        One missing permission thus hides neither the other parts nor other pull requests.
+        """
+        try:
+            return await reading
+        except ForgeError as error:
+            self._accept_refusal(error)
             return facts
 
-    async def _fails_on_base(self, pull: Pull, status: Status) -> bool:
-        if not (status.failed and self._order.may_fix):
+    def _accept_refusal(self, error: ForgeError) -> None:
+        """Keep the refusal of one call for the operator's alert. Raise any other error again."""
+        if not error.is_refusal:
+            raise error
+        if error.status in _REFUSALS:
+            self._refusal = str(error)
+        else:
+            self._part_error = error.message
+
+    async def _fails_on_base(self, pull: Pull, facts: Facts) -> bool:
+        """Whether every failed check also fails on the base, so the agent need not fix it.
+
+        It is False without asking the forge if the project starts no turns anyway.
+        """
+        failures = identify_failures(facts.checks or ())
+        if not (failures and self._request.may_fix):
             return False
         if pull.base not in self._base_failures:
-            facts = Facts(await self._read_base(pull.base))
-            if facts.commit:
-                facts = await self._read_part(readings.add_checks(self._forge, facts), facts)
-            self._base_failures[pull.base] = _name_failures(make_status(facts))
-        return _name_failures(status) <= self._base_failures[pull.base]
+            checks = []
+            try:
+                if commit := await self._read_base(pull.base):
+                    checks = await self._forge.list_base_checks(commit, pull.base)
+            except ForgeError as error:
+                self._accept_refusal(error)
+            self._base_failures[pull.base] = identify_failures(checks)
+        return failures <= self._base_failures[pull.base]
 
 
-def _has_changed(view: View, pull: Pull | None) -> bool:
-    known = view.status.pull
+def _validate(snapshot: Snapshot) -> Snapshot:
+    """Return the snapshot, or raise one of `SHAPE_ERRORS` if the runner could not store it."""
+    text = json.dumps(snapshot)
+    if len(text) > SNAPSHOT_MAX_BYTES:
+        raise ValueError("the snapshot is too large")
+    return named_json.decode(Snapshot, json.loads(text))
+
+
+def _describe_error(error: Exception) -> str:
+    """Return why one pull request could not be read, for its chat and the log."""
+    if isinstance(error, ForgeError):
+        return error.message
+    if isinstance(error, TimeoutError):
+        return "the forge takes too long to send it"
+    return "the forge's response has an unexpected form"
+
+
+def _has_ended(snapshot: Snapshot | None) -> bool:
+    """Whether the last poll has found the pull request closed or merged."""
+    return snapshot is not None and not snapshot.status.is_open
+
+
+def _deepen(target: PollTarget, depth: ReadDepth) -> PollTarget:
+    """Return the target with at least this depth."""
+    return target._replace(depth=max(target.depth, depth))
+
+
+def _has_changed(snapshot: Snapshot, pull: Pull | None) -> bool:
+    """Whether the pull request has a new commit or update time, or has ended or been reopened.
+
+    `pull` is None unless it is open.
+    """
+    if _has_ended(snapshot):
+        return pull is not None
+    known = snapshot.status.pull
     if known is None or pull is None:
         return True
-    return (pull.head, pull.updated) != (view.status.commit, known.updated)
+    return (pull.head, pull.updated) != (snapshot.status.commit, known.updated)
+
+
+def _choose_reread_ms(snapshot: Snapshot, pull: Pull, throttle_s: int) -> int:
+    """Return when the reviews, which are about to be read, must be read once more, or 0.
+
+    A review that comes within `throttle_s` of the last update does not show in `Pull.updated`. That
+    time counts from when Corral sees the update, because the forge's clock may differ.
+    """
+    known = snapshot.status.pull
+    now_ms = wall_ms()
+    if throttle_s and (known is None or known.updated != pull.updated):
+        return now_ms + throttle_s * 1000 + REREAD_MARGIN_MS
+    return snapshot.reread_ms if now_ms < snapshot.reread_ms else 0
+
+
+def _is_same_status(earlier: Snapshot | None, snapshot: Snapshot) -> bool:
+    """Whether a reading has found the status of the previous one. The poller adds `is_ours`."""
+    return earlier is not None and earlier.status._replace(is_ours=None) == snapshot.status
 
 
 def _copy_fields(earlier: Status, status: Status, names: tuple[str, ...]) -> Status:
+    """Return `status` with the named fields taken from `earlier`."""
     return status._replace(**{name: getattr(earlier, name) for name in names})
-
-
-def _name_failures(status: Status) -> set[str]:
-    return {_EVENT.sub("", name) for name in status.failed}

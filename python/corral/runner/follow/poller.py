@@ -1,4 +1,4 @@
-"""Poll one project's repository while it has followed pull requests, and report their news."""
+"""Poll one project's repository while it has followed pull requests, and report their events."""
 
 import asyncio
 import contextlib
@@ -12,14 +12,20 @@ from typing import Final
 from corral.core import logs
 from corral.core.clock import mono_s, wall_ms
 from corral.core.diagnosis.findings import Finding, fault
-from corral.runner.follow import allowance, news
-from corral.runner.follow.allowance import Allowances
-from corral.runner.follow.orders import Order, Outcome, Subject, parse_outcome
-from corral.runner.follow.records import Followed
-from corral.runner.follow.shelf import Shelf
-from corral.runner.follow.views import Depth, View
+from corral.runner.follow import branch_moves, event_rules, request_budget
+from corral.runner.follow.poll_failures import PollFailures
+from corral.runner.follow.poll_messages import (
+    PollRequest,
+    PollResult,
+    PollTarget,
+    parse_poll_result,
+)
+from corral.runner.follow.record_store import RecordStore
+from corral.runner.follow.records import PullRecord
+from corral.runner.follow.request_budget import RequestBudgets
+from corral.runner.follow.snapshots import ReadDepth, Snapshot
 from corral.runner.forge import home_branches
-from corral.runner.forge.status import Checks
+from corral.runner.forge.status import ChecksResult
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.plan import AcpPlan
@@ -29,243 +35,408 @@ from corral.runner.sandbox.confinement import OUTSIDE
 QUIET_INTERVAL_S = 60.0
 ACTIVE_INTERVAL_S = 30.0
 SOON_S = 5.0  # after a push or a turn
-RECENT_MS: Final = 120_000  # after a change, further checks may still appear
-UNSURE_MS: Final = 10 * 60_000  # for a first check to appear, or a comparison to end
-RUNNING_MAX_MS: Final = 6 * 3_600_000
-RERUN_LEAD_MS: Final = 3_600_000
-RATE_LIMIT_MAX_S: Final = 3600.0
+RECENT_MS: Final = 120_000  # for this long after a change, further checks may still appear
+UNSURE_MS: Final = 10 * 60_000  # the wait for a first check, or for the answer on a conflict
+RUNNING_MAX_MS: Final = 6 * 3_600_000  # after this long, running checks are no longer urgent
+RERUN_LEAD_MS: Final = 60_000  # checks that may be rerun count as this much more overdue
+CUT_SHORT_INTERVAL_S: Final = 10.0  # after a poll that has left something due
+CLOSED_INTERVAL_MS: Final = 3_600_000  # the list does not show a merge of a closed pull request
 CHILD_TIMEOUT_S: Final = 90.0
+SPARE_REQUESTS_MAX: Final = 100  # the top of the budget, for readings that can wait or are not due
+BATCH_REQUESTS: Final = 50  # awaited after a poll was cut short, because each has overhead
+POSTPONED_MAX_MS: Final = 180_000  # a reading waits for spare requests at most this long
 READING_REQUESTS: Final = 5  # roughly, for a pull request and its checks
 
 _log = logs.get("cowboy.runner")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Means:
-    """What the pollers of one source share. `homes` is the folder of `forge.home_branches`."""
+class PollerContext:
+    """The configuration, stores and callbacks that the pollers of all projects share.
+
+    Each source of requests has its own.
+    """
 
     plan: AcpPlan
     git: Git
-    shelf: Shelf
-    allowances: Allowances
-    homes: Path
-    is_worked_on: Callable[[Followed], Awaitable[bool]]
-    is_touched: Callable[[Followed], Awaitable[bool]]  # likewise, as far as is known without git
+    store: RecordStore
+    budgets: RequestBudgets
+    homes: Path  # the folder of `forge.home_branches`
+    is_in_use: Callable[[PullRecord], Awaitable[bool]]  # whether a request works on it now
+    may_be_in_use: Callable[[PullRecord], Awaitable[bool]]  # the same, without running git
 
 
 class Poller:
-    """The polling of one project. No failure here reaches a turn or another project."""
+    """The loop that polls one project's pull requests, stores their state and sends their news.
 
-    def __init__(self, project: str, means: Means) -> None:
+    It decides when to poll and how much to read, and leaves the reading to a child process. No
+    failure here reaches a turn or another project.
+    """
+
+    def __init__(self, project: str, context: PollerContext) -> None:
         self.project = project
-        self.may_fix = means.plan.projects[project]["follow"] == "fix"
-        self._means = means
-        self._shelf = means.shelf
-        self._poked = asyncio.Event()
+        self.may_fix = context.plan.projects[project]["follow"] == "fix"
+        self._context = context
+        self._store = context.store
+        self._woken = asyncio.Event()
         self._due_s = 0.0
-        self._limited_until_s = 0.0
         self._list_requests = 1
-        self._refusal = ""
+        self._is_behind = False  # the last poll has left something due
+        self._failures = PollFailures(project)
 
     @property
     def route(self) -> ForgeRoute:
-        """Its token can change."""
-        return self._means.plan.forges[self.project]
+        """The project's forge and token. Read anew each time, because the token can be replaced."""
+        return self._context.plan.forges[self.project]
 
     @property
-    def _least_requests(self) -> int:
-        """What a useful poll costs."""
-        return self._list_requests + READING_REQUESTS
+    def _poll_cost_min(self) -> int:
+        """The API requests that a useful poll needs: the list, and one pull request's checks."""
+        return self._list_requests + (BATCH_REQUESTS if self._is_behind else READING_REQUESTS)
 
-    def list_records(self) -> list[Followed]:
-        now_ms = wall_ms()
+    def list_records(self) -> list[PullRecord]:
+        """Return the records of this project's pull requests that are polled, open or closed."""
+        return [record for record in self._list_stored() if not record.is_long_closed]
+
+    def _list_stored(self) -> list[PullRecord]:
+        """Return the records of this project's repository, unless their chat has lost access."""
         place = (self.project, self.route["repository"])
+        records = self._store.records.values()
         return [
-            record
-            for record in self._shelf.records.values()
-            if (record.project, record.repository) == place and not record.is_dormant(now_ms)
+            one
+            for one in records
+            if (one.project, one.repository) == place and not one.has_lost_access
         ]
 
+    def explain_staleness(self, record: PullRecord) -> str:
+        """Return why polls do not update this pull request's facts, or "" if they do."""
+        if not self.route["token"]:
+            return "the project's token is missing"
+        return self._failures.explain_staleness(record.number)
+
     def list_faults(self) -> list[Finding]:
-        faults = []
+        """Return the problems for the operator: failing polls, or unverifiable reviewers."""
         check = f"pull requests of {self.project}"
         records = self.list_records()
-        if records and self._refusal:
-            hint = "following resumes once the forge accepts the token"
-            faults.append(fault(check, "forge_token_refused", self._refusal, hint))
-        if any(record.view and record.view.has_unproved_reviewer for record in records):
+        faults = self._failures.list_faults(check) if records else []
+        if any(record.snapshot and record.snapshot.has_unverified_reviewer for record in records):
             text = "the forge does not say whether a reviewer may write, so that review is ignored"
             hint = "give the token's account the right to see the repository's members"
             faults.append(fault(check, "forge_writers_unknown", text, hint))
         return faults
 
-    def poke(self) -> None:
-        """Poll soon, as far as the limits allow."""
+    def poll_soon(self) -> None:
+        """Bring the next poll forward to a few seconds from now, if the rate limits allow."""
         self._due_s = min(self._due_s, mono_s() + SOON_S)
-        self._poked.set()
+        self._woken.set()
 
     async def keep_polling(self) -> None:
+        """Poll the forge whenever that is due and the API rate limit allows, until cancelled."""
         while True:
-            self._poked.clear()
+            self._woken.clear()
             delay_s = self._find_delay_s()
             if delay_s > 0:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(None if delay_s == math.inf else delay_s):
-                        await self._poked.wait()
+                        await self._woken.wait()
                 continue
             self._due_s = math.inf
-            async with self._means.allowances.reserve(self.route, self._least_requests):
-                interval_s = await self._poll()
+            async with self._context.budgets.reserve(self.route, self._poll_cost_min) as may_poll:
+                interval_s = await self._poll() if may_poll else 0
             self._due_s = min(self._due_s, mono_s() + interval_s)
 
-    async def refresh(self, record: Followed) -> Followed | None:
-        """Read all of one pull request now. Return None if that fails, or if it does not exist."""
-        if mono_s() < self._limited_until_s:
-            return None
-        async with self._means.allowances.reserve(self.route, 0):
-            record = self._shelf.records.get(record.key, record)  # a poll may have come first
-            subject = Subject(record.number, record.view, Depth.ALL)
-            outcome = await self._ask(Order(self.route, [subject], 1, may_fix=self.may_fix))
-            keys = self._store_views([record], outcome)
-        return self._shelf.records.get(record.key) if keys else None
+    async def refresh(self, record: PullRecord) -> PullRecord | None:
+        """Read all of one pull request from the forge now, and return its updated record.
+
+        Return None if it cannot be read, or does not exist. This sends no event.
+        """
+        budgets = self._context.budgets
+        async with budgets.reserve(self.route, 0) as may_read:
+            if not may_read:
+                return None
+            record = self._store.records.get(record.key, record)  # a poll may have come first
+            target = PollTarget(record.number, record.snapshot, ReadDepth.ALL)
+            cache = str(budgets.response_cache)
+            result = await self._run_child(
+                PollRequest(self.route, [target], 1, may_fix=self.may_fix, response_cache=cache)
+            )
+            keys = self._store_snapshots([record], result)
+        return self._store.records.get(record.key) if keys else None
 
     def _find_delay_s(self) -> float:
+        """Return the seconds until the next poll, which are infinite if nothing is followed."""
         if not self.list_records():
-            self._due_s = math.inf  # until a poke
+            self._due_s = math.inf  # until `poll_soon`
             return math.inf
-        allowed_in_s = self._means.allowances.find_delay_s(self.route, self._least_requests)
-        return max(max(self._due_s, self._limited_until_s) - mono_s(), allowed_in_s)
+        allowed_in_s = self._context.budgets.find_delay_s(self.route, self._poll_cost_min)
+        return max(self._due_s - mono_s(), allowed_in_s)
 
     async def _poll(self) -> float:
-        """Return the time until the next poll."""
+        """Poll once, store and report what has changed, and return the seconds until the next."""
         records = sorted(self.list_records(), key=_rank_record)
-        if not self.route["token"]:  # the runner's own check reports that
+        records = [one for one in records if not self._failures.is_backing_off(one.number)]
+        if not (records and self.route["token"]):  # the runner's own check reports the token
             return QUIET_INTERVAL_S
         depths = [await self._choose_depth(record) for record in records]
-        outcome = await self._ask(self._build_order(records, depths))
-        for key in self._store_views(records, outcome):
-            await self._report_news(key)
-        records = self.list_records()
-        has_more = not outcome.is_complete and bool(outcome.views)
-        is_active = has_more or any([await self._choose_depth(record) for record in records])
-        interval_s = ACTIVE_INTERVAL_S if is_active else QUIET_INTERVAL_S
-        now_ms = wall_ms()
-        times_ms = [at for record in records for at in news.list_unreported(record).values()]
-        return min([interval_s, *((at - now_ms) / 1000 for at in times_ms if at > now_ms)])
+        request = self._build_request(records, depths)
+        if request.uses_list:  # which shows for free whether a long closed one is open again
+            closed = [one for one in self._list_stored() if one.is_long_closed]
+            targets = [PollTarget(one.number, one.snapshot, ReadDepth.NOTHING) for one in closed]
+            request = request._replace(targets=[*request.targets, *targets])
+            records += closed
+        result = await self._run_child(request)
+        self._is_behind = not result.is_complete and bool(result.snapshots)
+        for key in self._store_snapshots(records, result) + self._list_confirmed(records, result):
+            await self._report_due_events(key)
+        self._report_unreadable()
+        return await self._choose_interval_s()
 
-    async def _choose_depth(self, record: Followed) -> Depth:
-        """The events of a pull request that is worked on wait, so it is in no hurry."""
-        if self._refusal:  # only a whole reading can prove that the token has all its rights
-            return Depth.ALL
-        depth = _find_depth(record)
-        if depth and record.is_read and await self._means.is_touched(record):
-            return Depth.NOTHING
+    def _report_unreadable(self) -> None:
+        """Tell the chats of the pull requests whose reads keep failing, once each."""
+        for record in self.list_records():
+            if error := self._failures.find_lasting_error(record.number):
+                with contextlib.suppress(OSError):  # the next poll tries again
+                    self._store.report_unreadable(record, error)
+
+    async def _choose_interval_s(self) -> float:
+        """Return the seconds until the next poll.
+
+        The interval is short while anything is due to be read, and ends when news is due to be
+        sent.
+        """
+        records = self.list_records()
+        is_active = any([await self._choose_depth(record) for record in records])
+        interval_s = ACTIVE_INTERVAL_S if is_active else QUIET_INTERVAL_S
+        if self._is_behind:
+            interval_s = min(interval_s, CUT_SHORT_INTERVAL_S)
+        now_ms = wall_ms()
+        for record in records:
+            reread_ms = record.snapshot.reread_ms if record.snapshot else 0
+            for due_ms in (reread_ms, *event_rules.list_unreported(record).values()):
+                if due_ms > now_ms:
+                    interval_s = min(interval_s, (due_ms - now_ms) / 1000)
+        return interval_s
+
+    async def _choose_depth(self, record: PullRecord) -> ReadDepth:
+        """Return how much of this pull request the next poll must read.
+
+        One that the agent is working on needs nothing once its last change is read, because its
+        news waits anyway.
+        """
+        if self._failures.is_backing_off(record.number):
+            return ReadDepth.NOTHING
+        if self._failures.refusal or self._is_failing(record):
+            return ReadDepth.ALL  # only a whole reading can prove that the fault has ended
+        depth = _find_due_depth(record)
+        if depth and record.is_read_since_change and await self._context.may_be_in_use(record):
+            return ReadDepth.NOTHING
         return depth
 
-    def _build_order(self, records: Sequence[Followed], depths: Sequence[Depth]) -> Order:
-        """Half of the saved requests are kept for changes."""
+    def _is_failing(self, record: PullRecord) -> bool:
+        """Whether the pull request's last read has failed, even if that was before a restart."""
+        if record.is_reported_unreadable or (record.snapshot and record.snapshot.reviews_error):
+            return True
+        return self._failures.is_failing(record.number)
+
+    def _build_request(
+        self, records: Sequence[PullRecord], depths: Sequence[ReadDepth]
+    ) -> PollRequest:
+        """Build the request for one poll. `depths` says how much of each pull request to read.
+
+        With more than a few, it is cheaper to list them first and skip the unchanged ones. Readings
+        that may find nothing new then use only the top of the budget, so that requests are left
+        for real changes.
+        """
         uses_list = len(records) > 1 + self._list_requests
-        least = Depth.NOTHING if uses_list else Depth.CHECKS
-        available = int(self._means.allowances.read(self.route))
-        return Order(
+        least = ReadDepth.NOTHING if uses_list else ReadDepth.CHECKS
+        may_postpone = uses_list and not self._failures.refusal
+        budget = self._context.budgets.read(self.route)
+        available = int(budget.level)
+        return PollRequest(
             route=self.route,
-            subjects=[
-                Subject(record.number, record.view, max(depth, least))
+            targets=[
+                PollTarget(
+                    record.number,
+                    record.snapshot,
+                    max(depth, least),
+                    self._is_failing(record),
+                    can_wait=may_postpone and _can_wait(record) and not self._is_failing(record),
+                )
                 for record, depth in zip(records, depths, strict=True)
             ],
             requests_max=available,
-            spare_requests=available - allowance.SAVED_MAX // 2,
+            spare_requests=available - (request_budget.BURST_MAX - SPARE_REQUESTS_MAX),
             uses_list=uses_list,
             may_fix=self.may_fix,
+            quotas=budget.quotas,
+            response_cache=str(self._context.budgets.response_cache),
         )
 
-    async def _ask(self, order: Order) -> Outcome:
+    async def _run_child(self, request: PollRequest) -> PollResult:
+        """Run one poll in a child process, and note its cost and any rate limit or refusal.
+
+        If the child fails, the result is empty and counts as having used all allowed requests.
+        """
         command = build_python_command(f"{__package__}.poll_main")
         try:
             async with asyncio.timeout(CHILD_TIMEOUT_S):
-                question = json.dumps(order).encode()
-                output = await self._means.git.read_output(command, {}, OUTSIDE, question)
-            outcome = parse_outcome(json.loads(output))
+                question = json.dumps(request).encode()
+                output = await self._context.git.read_output(command, {}, OUTSIDE, question)
+            result = parse_poll_result(json.loads(output))
         except (CommandError, OSError, TypeError, ValueError) as error:
-            _log.warning("forge_not_polled", project=self.project, error=type(error).__name__)
-            outcome = Outcome(requests=order.requests_max)
-        self._means.allowances.spend(order.route, outcome.requests)
-        self._limited_until_s = mono_s() + min(outcome.wait_s, RATE_LIMIT_MAX_S)
-        self._list_requests = outcome.list_requests or self._list_requests
-        if outcome.refusal or outcome.views:  # an outage proves nothing about the token
-            self._refusal = outcome.refusal
-        return outcome
+            reason = f"the polling process has failed: {type(error).__name__}"
+            result = PollResult(requests=request.requests_max, error=reason)
+            self._context.budgets.empty_quotas(request.route)
+        self._context.budgets.spend(request.route, result.requests, result.limits, result.wait_s)
+        self._list_requests = result.list_requests or self._list_requests
+        self._failures.record_poll(result)
+        return result
 
-    def _store_views(self, asked: Sequence[Followed], outcome: Outcome) -> list[str]:
-        """Return the keys of the records that have a new view."""
+    def _store_snapshots(self, asked: Sequence[PullRecord], result: PollResult) -> list[str]:
+        """Store the state that a poll has read, and return the ids of the updated pull requests.
+
+        `asked` has the records as they were when the poll began. The record of a pull request that
+        should not be followed is deleted.
+        """
         keys = []
         now_ms = wall_ms()
         for earlier in asked:
-            record = self._shelf.records.get(earlier.key)
-            if record is None or record.number not in outcome.views:
+            record = self._store.records.get(earlier.key)
+            if record is None or record.number not in result.snapshots:
                 continue
             if record.changed_ms != earlier.changed_ms or record.reported != earlier.reported:
-                continue  # a push or a reply during the poll is newer than this view
-            view = outcome.views[record.number]
+                continue  # a push or a reply during the poll is newer than this snapshot
+            snapshot = result.snapshots[record.number]
             with contextlib.suppress(OSError):  # on a full disk, the next poll reads it again
-                if view is None or not _is_subject(record, view):
-                    self._shelf.remove(record)
+                if snapshot is None or not _should_follow(record, snapshot):
+                    self._store.remove(record)
                     continue
-                if record.number in outcome.checked:
+                if record.number in result.checked:
                     record = record._replace(read_ms=now_ms)
-                self._shelf.save(news.observe(record, self._add_pusher(record, view), now_ms))
+                updated = self._apply_snapshot(record, snapshot, now_ms)
+                if record.number not in result.errors:
+                    updated = updated._replace(is_reported_unreadable=False)
+                elif record.skips_past and snapshot.status.is_open:  # part of its past is unread
+                    updated = updated._replace(skips_past=True)
+                self._store.save(updated)
                 keys.append(record.key)
         return keys
 
-    def _add_pusher(self, record: Followed, view: View) -> View:
-        ours = home_branches.list_pushed(self._means.homes / record.address.home, record.branch)
-        return view._replace(status=view.status._replace(is_ours=view.status.commit in ours))
+    def _list_confirmed(self, asked: Sequence[PullRecord], result: PollResult) -> list[str]:
+        """Return the ids of the pull requests whose due news needs no reading of its own.
 
-    async def _report_news(self, key: str) -> None:
-        """A turn leaves what it does not cover to a notice."""
-        while record := self._shelf.records.get(key):
-            found = news.find_news(record, wall_ms(), may_fix=self.may_fix)
-            if found is None or not record.address.channel:
+        That news is only reviews, which the forge's list confirms by showing no change.
+        """
+        unread = set(result.unchanged) - set(result.snapshots)
+        return [
+            record.key
+            for record in asked
+            if record.number in unread
+            and self._store.records.get(record.key) == record
+            and record.is_read_since_change
+            and _list_due_kinds(record) == {event_rules.ConditionKind.REVIEW}
+        ]
+
+    def _apply_snapshot(self, record: PullRecord, snapshot: Snapshot, now_ms: int) -> PullRecord:
+        """Return the record with this snapshot, whose `is_ours` says who last moved the branch."""
+        head = snapshot.status.commit
+        pushed = home_branches.list_pushed(self._context.homes / record.address.home, record.branch)
+        record = branch_moves.record_head(record, head, pushed, now_ms)
+        is_ours = head in pushed and branch_moves.is_at_own_commit(record, head)
+        snapshot = snapshot._replace(status=snapshot.status._replace(is_ours=is_ours))
+        return event_rules.apply_snapshot(record, snapshot, now_ms)
+
+    async def _report_due_events(self, key: str) -> None:
+        """Send one pull request's due news, as a turn for the agent or a notice to the chat.
+
+        There can be both, because a turn leaves what it cannot fix to a notice. Nothing is sent
+        while a request works on the pull request.
+        """
+        while record := self._store.records.get(key):
+            pending = event_rules.find_due_event(record, wall_ms(), may_fix=self.may_fix)
+            if pending is None or not record.address.channel:
                 return
-            if await self._means.is_worked_on(record) or self._shelf.records.get(key) != record:
+            if await self._context.is_in_use(record):
+                return
+            if self._store.records.get(key) != record:  # it has changed during that wait
                 return
             try:
-                self._shelf.report(record, found)
+                self._store.report(record, pending)
             except OSError as error:
                 _log.warning("pull_event_not_stored", number=record.number, error=error.strerror)
                 return
 
 
-def _is_subject(record: Followed, view: View) -> bool:
-    """A journal of release 0.9 may name what has ended long ago, or belongs to another project."""
-    pull = view.status.pull
+def _should_follow(record: PullRecord, snapshot: Snapshot) -> bool:
+    """Whether the forge's pull request is the one that the record means, and is worth following.
+
+    A push log of release 0.9 may name one that ended long ago, or that belongs to another
+    project. A closed one may be reopened, and a merged one is kept only to tell its chat.
+    """
+    pull = snapshot.status.pull
     if pull is None or pull.is_fork:
         return False
     if pull.state == "open":
         return pull.branch == record.branch
-    return bool(record.address.channel) and not record.skips_past
+    if not record.address.channel:
+        return False
+    return pull.state == "closed" or not record.skips_past
 
 
-def _rank_record(record: Followed) -> int:
-    """Return its place in a poll. No list shows a rerun, so likely ones are looked for sooner."""
-    checks = record.view.status.checks if record.view else None
-    may_be_rerun = checks in (Checks.FAILED, Checks.CANCELLED, Checks.WAITING)
-    if may_be_rerun and not _find_depth(record):
+def _rank_record(record: PullRecord) -> int:
+    """Return the sort key of a pull request in a poll: the longest unread comes first.
+
+    Checks that somebody may rerun get a head start, because the list of open pull requests does not
+    show a rerun. So do checks that the last reading has postponed.
+    """
+    if record.snapshot and record.snapshot.has_postponed_checks:
+        return record.read_ms - POSTPONED_MAX_MS
+    checks = record.snapshot.status.checks if record.snapshot else None
+    may_be_rerun = checks in (
+        ChecksResult.FAILED,
+        ChecksResult.CANCELLED,
+        ChecksResult.WAITING,
+        ChecksResult.MISSING,
+    )
+    if may_be_rerun and not _find_due_depth(record):
         return record.read_ms - RERUN_LEAD_MS
     return record.read_ms
 
 
-def _find_depth(record: Followed) -> Depth:
-    """Return how much of it is due in any case."""
-    age_ms = wall_ms() - record.changed_ms
-    if record.view is None or not record.is_settled:
-        return Depth.ALL
-    status = record.view.status
-    unreported = news.list_unreported(record) if record.address.channel else {}
-    if age_ms < RECENT_MS or any(due_ms <= wall_ms() for due_ms in unreported.values()):
-        return Depth.CHECKS
+def _list_due_kinds(record: PullRecord) -> set[event_rules.ConditionKind]:
+    """Return the kinds of news that the pull request's chat should have heard by now."""
+    unreported = event_rules.list_unreported(record) if record.address.channel else {}
+    now_ms = wall_ms()
+    return {event_rules.find_kind(one) for one, due_ms in unreported.items() if due_ms <= now_ms}
+
+
+def _can_wait(record: PullRecord) -> bool:
+    """Whether a pull request that is listed as unchanged may wait for spare requests.
+
+    It may if it was read not long ago and since its last push, and no news waits for that reading.
+    """
+    is_recent = record.is_read_since_change and wall_ms() - record.read_ms < POSTPONED_MAX_MS
+    return is_recent and _list_due_kinds(record) <= {event_rules.ConditionKind.REVIEW}
+
+
+def _find_due_depth(record: PullRecord) -> ReadDepth:
+    """Return how much of a pull request must be read even if the forge lists it as unchanged."""
+    if record.snapshot is None or not record.is_settled:
+        return ReadDepth.ALL
+    status = record.snapshot.status
+    now_ms = wall_ms()
+    if 0 < record.snapshot.reread_ms <= now_ms:
+        return ReadDepth.ALL
+    if record.is_closed:
+        is_due = now_ms - record.read_ms >= CLOSED_INTERVAL_MS
+        return ReadDepth.PULL if is_due else ReadDepth.NOTHING
+    age_ms = now_ms - record.changed_ms
+    if age_ms < RECENT_MS or _list_due_kinds(record) or record.snapshot.has_postponed_checks:
+        return ReadDepth.CHECKS
     if status.running:
-        return Depth.CHECKS if age_ms < RUNNING_MAX_MS else Depth.NOTHING
-    if status.checks is Checks.NONE and age_ms < UNSURE_MS:
-        return Depth.CHECKS
-    return Depth.PULL if wall_ms() - record.comparing_ms < UNSURE_MS else Depth.NOTHING
+        return ReadDepth.CHECKS if age_ms < RUNNING_MAX_MS else ReadDepth.NOTHING
+    awaits_check = status.checks in (ChecksResult.NONE, ChecksResult.MISSING)
+    if awaits_check and age_ms < UNSURE_MS:
+        return ReadDepth.CHECKS
+    awaits_conflict_answer = now_ms - record.conflict_unknown_since_ms < UNSURE_MS
+    return ReadDepth.PULL if awaits_conflict_answer else ReadDepth.NOTHING

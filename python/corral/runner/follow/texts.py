@@ -1,20 +1,30 @@
-"""Word a pull request's news for the chat and for the model. No I/O.
+"""The wording of a pull request's events: notices for the chat, prompts for the model. No I/O.
 
-The forge's text is a code span in a notice. A prompt has none of it.
+Anybody may have written the forge's text, such as a title or a check's name. So a notice shows it
+only in code spans, and a prompt has none of it.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
 from corral.core.text import fit_code_span, join_paragraphs, printable
-from corral.runner.follow.news import TURNS_MAX, Kind, News, Obstacle, find_kind, name_review
-from corral.runner.follow.records import Followed
-from corral.runner.follow.views import View
-from corral.runner.forge.facts import Verdict
+from corral.runner.follow.event_rules import (
+    TURNS_MAX,
+    ConditionKind,
+    Obstacle,
+    PendingEvent,
+    find_kind,
+    name_review_condition,
+)
+from corral.runner.follow.records import PullRecord
+from corral.runner.follow.snapshots import Snapshot
+from corral.runner.forge.facts import ReviewVerdict
 from corral.runner.forge.push_texts import format_branch, format_link
+from corral.runner.forge.status import REASON_MAX_CHARS, Status
 
 NAMES_MAX: Final = 3
 NAME_MAX_CHARS: Final = 120
+ERROR_MAX_CHARS: Final = 700
 NOT_CONTINUED: Final = (
     "I will not continue, because the pull request has ended or changed, "
     "or Corral no longer fixes it."
@@ -23,21 +33,25 @@ NOT_RECORDED: Final = "No turn started, because Corral could not record it; ask 
 _OBSTACLES: Final = {
     Obstacle.NO_PERSON: "no person's request has pushed it",
     Obstacle.TURN_LIMIT: f"it has had {TURNS_MAX} since a person's request last pushed it",
+    Obstacle.REVIEWS_UNREAD: "its reviews could not be read, and one may be an approval",
     Obstacle.APPROVED: "it is approved, so a push could merge unreviewed code",
     Obstacle.AUTO_MERGE: "it is set to merge by itself, so a push could merge unreviewed code",
+    Obstacle.MOVED_BACK: "somebody else has moved the branch back to an earlier commit",
     Obstacle.OTHERS_COMMIT: "somebody else has pushed its latest commit",
     Obstacle.FAILS_ON_BASE: "the same fails on its base",
+    Obstacle.NOT_STARTED: "the forge did not start the check, which no push can fix",
 }
 _VERDICTS: Final[dict[str, str]] = {
-    Verdict.APPROVED: "approved it",
-    Verdict.CHANGES_REQUESTED: "requested changes",
-    Verdict.COMMENTED: "reviewed it",
+    ReviewVerdict.APPROVED: "approved it",
+    ReviewVerdict.CHANGES_REQUESTED: "requested changes",
+    ReviewVerdict.COMMENTED: "reviewed it",
 }
 _TASKS: Final = {
-    Kind.CONFLICT: "It conflicts with its base, {base}. Fetch and merge that branch, and resolve "
-    "the conflict.",
-    Kind.FAILED: "A check of its latest commit has failed. Find the cause, and fix it.",
-    Kind.REVIEW: "It has a new review by somebody who may write the repository. Address that.",
+    ConditionKind.CONFLICT: "It conflicts with its base, {base}. Fetch and merge that branch, "
+    "and resolve the conflict.",
+    ConditionKind.FAILED: "A check of its latest commit has failed. Find the cause, and fix it.",
+    ConditionKind.REVIEW: "It has a new review by somebody who may write the repository. "
+    "Address that.",
 }
 _OPENING: Final = (
     "No person has sent this message. Corral follows pull request {number}, whose branch {branch} "
@@ -46,24 +60,43 @@ _OPENING: Final = (
 _RULES: Final = (
     "First run `cowboy pr show`, and read its pages. The description and the commits tell what the "
     "pull request is for; stay within that. Add commits, and `git push`. Do not amend, rebase or "
-    "force-push. Corral will report the next checks, so you need not wait for them. Then reply "
+    "force-push. Corral will report the next checks, so you need not wait for them. If the title "
+    "or description is no longer true, correct it with `cowboy pr open`. Then reply "
     "briefly with what you changed, or why you changed nothing."
 )
 
 
-def format_notice(record: Followed, view: View, news: News) -> str:
-    ordered = sorted(news.conditions, key=lambda one: list(Kind).index(find_kind(one)))
-    sentences = [_describe_condition(view, condition) for condition in ordered]
-    if news.obstacles:
-        reasons = ", and ".join(_OBSTACLES[obstacle] for obstacle in news.obstacles)
+def format_notice(record: PullRecord, snapshot: Snapshot, pending: PendingEvent) -> str:
+    """Return the chat message about a pull request's news, with a link.
+
+    It also says why the agent is not asked to fix a problem.
+    """
+    ordered = sorted(pending.conditions, key=lambda one: list(ConditionKind).index(find_kind(one)))
+    sentences = [_describe_condition(snapshot, condition) for condition in ordered]
+    if pending.obstacles:
+        reasons = ", and ".join(_OBSTACLES[obstacle] for obstacle in pending.obstacles)
         sentences.append(f"No turn starts, because {reasons}.")
-    title = _quote(view.status.pull.title if view.status.pull else "")
+    if Obstacle.REVIEWS_UNREAD in pending.obstacles:
+        sentences.append(f"Tell the operator: {_quote(snapshot.reviews_error, ERROR_MAX_CHARS)}.")
+    title = _quote(snapshot.status.pull.title if snapshot.status.pull else "")
     summary = " ".join(dict.fromkeys(sentences))
     return f"Pull request {record.number}, {title}: {summary} {format_link(record.url)}"
 
 
-def format_prompt(record: Followed, conditions: Sequence[str]) -> str:
-    pull = record.view.status.pull if record.view else None
+def format_unreadable(record: PullRecord, error: str) -> str:
+    """Return the chat message about a pull request whose reads keep failing."""
+    return (
+        f"Pull request {record.number}: Corral cannot read it, so you may miss its news: "
+        f"{_quote(error, ERROR_MAX_CHARS)}. Corral keeps trying. {format_link(record.url)}"
+    )
+
+
+def format_prompt(record: PullRecord, conditions: Sequence[str]) -> str:
+    """Return the prompt that tells the model to fix a pull request's problems.
+
+    `conditions` name them, such as `failed:COMMIT` or `review:ID`.
+    """
+    pull = record.snapshot.status.pull if record.snapshot else None
     base = format_branch(pull.base if pull else "")
     kinds = set(map(find_kind, conditions))
     tasks = [f"- {task.format(base=base)}" for kind, task in _TASKS.items() if kind in kinds]
@@ -71,37 +104,66 @@ def format_prompt(record: Followed, conditions: Sequence[str]) -> str:
     return join_paragraphs(opening, "\n".join(tasks), _RULES)
 
 
-def _describe_condition(view: View, condition: str) -> str:
-    status = view.status
+def _describe_condition(snapshot: Snapshot, condition: str) -> str:
+    """Return the sentence that tells the chat of one fact, such as `failed:COMMIT`."""
+    status = snapshot.status
     match find_kind(condition):
-        case Kind.ENDED:
-            is_merged = status.pull is not None and status.pull.state == "merged"
-            return "It was merged." if is_merged else "It was closed without a merge."
-        case Kind.CONFLICT:
+        case ConditionKind.ENDED:
+            return _describe_end(snapshot)
+        case ConditionKind.CONFLICT:
             return "It conflicts with its base."
-        case Kind.FAILED:
-            return f"A check has failed: {_list_names(status.failed)}."
-        case Kind.CANCELLED:
+        case ConditionKind.FAILED:
+            return _describe_failure(status)
+        case ConditionKind.MISSING:
+            return f"A required check is missing: {_list_names(status.missing)}."
+        case ConditionKind.CANCELLED:
             return f"A check was cancelled: {_list_names(status.cancelled)}."
-        case Kind.WAITING:
+        case ConditionKind.WAITING:
             return f"A check waits for a person: {_list_names(status.waiting)}."
-        case Kind.PASSED:
+        case ConditionKind.PASSED:
             caveat = ", as far as the token sees them" if status.caveat else ""
             return f"The checks have passed{caveat}, and it has no conflict."
-        case Kind.REVIEW | Kind.APPROVED:
-            review = next(one for one in view.reviews if name_review(one) == condition)
+        case ConditionKind.REVIEW | ConditionKind.APPROVED:
+            review = next(
+                one for one in snapshot.reviews if name_review_condition(one) == condition
+            )
             return f"{_quote(review.author)} has {_VERDICTS[review.verdict]}."
 
 
+def _describe_failure(status: Status) -> str:
+    """Return the sentence on failed checks, and the reason if the forge gives one."""
+    sentence = f"A check has failed: {_list_names(status.failed)}."
+    if status.reason:
+        sentence += f" The reason: {_quote(status.reason, REASON_MAX_CHARS)}."
+    return sentence
+
+
+def _describe_end(snapshot: Snapshot) -> str:
+    """Say how a pull request has ended, and into which branch a stacked one was merged."""
+    pull = snapshot.status.pull
+    if pull is None or pull.state != "merged":
+        return "It was closed without a merge."
+    if snapshot.lacking_base:
+        return (
+            f"It was merged into {_quote(pull.base)}, but {_quote(snapshot.lacking_base)} lacks "
+            "the work, and no open pull request takes it there."
+        )
+    if snapshot.is_stacked:
+        return f"It was merged into {_quote(pull.base)}."
+    return "It was merged."
+
+
 def _list_names(names: Sequence[str]) -> str:
+    """Return the first few names of checks as a quoted list, and how many more there are."""
     listing = ", ".join(map(_quote, names[:NAMES_MAX]))
     if len(names) > NAMES_MAX:
         return f"{listing} and {len(names) - NAMES_MAX} more"
     return listing
 
 
-def _quote(text: str) -> str:
+def _quote(text: str, max_chars: int = NAME_MAX_CHARS) -> str:
+    """Return the forge's text as a short one-line code span, where its markup has no effect."""
     line = printable(" ".join(text.split()))
-    if len(line) > NAME_MAX_CHARS:
-        line = f"{line[:NAME_MAX_CHARS]}…"
+    if len(line) > max_chars:
+        line = f"{line[:max_chars]}…"
     return f"`{fit_code_span(line) or '?'}`"

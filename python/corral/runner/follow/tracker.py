@@ -1,12 +1,12 @@
-"""Learn from each conversation's journal which pull requests it has opened or pushed.
+"""Find the pull requests to follow in the conversations' journals of pushes.
 
-A conversation stores the address of its latest request, and how far its journal has been read.
-Reading a part again changes nothing, so a kill needs no further care.
+Each conversation stores the address of its latest request, and how far its journal has been read.
+New entries belong to that request. Reading an entry twice changes nothing, so a kill needs no
+further care.
 """
 
 import contextlib
 import os
-import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -14,8 +14,9 @@ from typing import Final
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint, register
 from corral.core.wire.chats import digest_user
-from corral.runner.follow.records import Address, Followed, derive_key, parse_address
-from corral.runner.follow.shelf import Shelf
+from corral.runner.follow import branch_moves
+from corral.runner.follow.record_store import RecordStore
+from corral.runner.follow.records import Address, PullRecord, derive_key, parse_address
 from corral.runner.forge import journal
 from corral.runner.forge.conversations import read_home
 from corral.runner.forge.journal import Entry, Step
@@ -29,28 +30,35 @@ from corral.runner.supervision.launcher import HomeLookup
 TRACKED: Final = register(
     "follow.journal.read", "records have a journal's news, and it is unmarked"
 )
-_NUMBER: Final = re.compile(r"/([1-9][0-9]{0,8})\Z")
 
 
-class Tracker:
-    """The way from one source's journals to its records. `on_change` gets a project's name."""
+class JournalTracker:
+    """Finds the pull requests to follow in each conversation's log of pushes, its journal.
+
+    An opened pull request gets a stored record, and a push can move its news to the chat that
+    pushed. `scope` is the agent and the source of its requests. `on_change` is called with the
+    name of a project whose records may have changed.
+    """
 
     def __init__(
         self,
         scope: tuple[str, str],
         plan: AcpPlan,
-        shelf: Shelf,
+        store: RecordStore,
         homes: HomeLookup | None,
         on_change: Callable[[str], None],
     ) -> None:
         self._agent, self._source = scope
         self._plan = plan
-        self._shelf = shelf
+        self._store = store
         self._homes = homes
         self._on_change = on_change
 
     def read_address(self, channel: Channel) -> Address | None:
-        """Return that of the conversation's latest request, if it is one of this source."""
+        """Return the chat and sender of the conversation's latest request, or None.
+
+        Only requests from this tracker's source count.
+        """
         fields = channel.read_record(records.FORGE_REQUEST)
         if fields.get("source") != self._source or not fields.get("address"):
             return None
@@ -60,58 +68,103 @@ class Tracker:
             return None
 
     def begin_request(self, channel: Channel, request: PrepareRequest) -> None:
-        """From now on, the conversation's pushes are this request's. Raises `OSError`."""
+        """Note a new request, whose chat gets the news of pull requests pushed from now on.
+
+        Pushes that are already logged, but unread, still belong to the conversation's previous
+        request. Raises `OSError`.
+        """
         address = self._build_address(channel, request)
         self._read_journal(channel, self.read_address(channel))
         self._store_progress(channel, address, _read_offset(channel))
-        if address.is_persons:
-            self._adopt_orphans(address)
+        if address.is_from_person:
+            self._adopt_records_without_chat(address)
 
-    def catch_up(self, channel: Channel, found: Sequence[Entry] = ()) -> None:
-        """Read what is new. `found` are results that only the server knows of."""
+    def catch_up(self, channel: Channel, inferred: Sequence[Entry] = ()) -> None:
+        """Update the followed pull requests from the conversation's newly logged pushes.
+
+        `inferred` are entries that the log lacks, but that the forge's state proves.
+        """
         with contextlib.suppress(OSError):  # on a full disk, the next call reads the same
             if address := self.read_address(channel):
-                self._read_journal(channel, address, found)
+                self._read_journal(channel, address, inferred)
 
-    def catch_up_all(self, channels: Path, *, adopts: bool) -> None:
-        """One of an agent's sources `adopts` the journals of release 0.9, which name none."""
+    def resume_reopened(self, channel: Channel, branch: str, number: int) -> None:
+        """Follow a pull request again that the conversation has opened, and now sees open.
+
+        This is for one that was closed so long ago that it has no record.
+        """
+        address = self.read_address(channel)
+        project = str(channel.read_record(records.PROJECT).get("name"))
+        if address is None or self._list_records(project, branch):
+            return
+        opening = _find_last(channel, Step.OPENED, branch)
+        if opening and opening.url.endswith(f"/{number}"):
+            with contextlib.suppress(OSError):  # the next message tries again
+                self._revive(project, opening, address)
+                self._on_change(project)
+
+    def catch_up_all(self, channels: Path, *, adopts_old_journals: bool) -> None:
+        """Update the followed pull requests from all conversations' newly logged pushes.
+
+        The runner does this at its start. A log of release 0.9 names no source, so only a source
+        with `adopts_old_journals` reads it.
+        """
         for path in channels.glob(f"*.{records.FORGE_JOURNAL}"):
             channel = Channel.of_record(path)
             if channel.has_record(records.FORGE_REQUEST):
                 self.catch_up(channel)
-            elif adopts:
+            elif adopts_old_journals:
                 with contextlib.suppress(OSError):
                     self._read_journal(channel, None)
 
     def _read_journal(
-        self, channel: Channel, address: Address | None, found: Sequence[Entry] = ()
+        self, channel: Channel, address: Address | None, inferred: Sequence[Entry] = ()
     ) -> None:
-        """Without an address, release 0.9 has written the entries."""
+        """Apply the unread part of a push log to the followed pull requests, and mark it read.
+
+        `address` is the chat and sender of the request that pushed. Without it, release 0.9 has
+        written the entries, and what has already happened to their pull requests is not
+        reported.
+        """
         start = _read_offset(channel)
         entries, end = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL), start)
-        if not (entries or found):
+        if not (entries or inferred):
             return
         project = str(channel.read_record(records.PROJECT).get("name"))
         is_past = address is None
-        address = address or self._recall_address(channel)
+        address = address or self._recover_address(channel)
         if project in self._plan.forges:
-            for entry in (*entries, *found):
+            for entry in (*entries, *inferred):
                 if entry.step is Step.OPENED:
-                    self._add_record(project, entry, address, is_past=is_past)
+                    push = _find_last(channel, Step.PUSHED, entry.branch, end)
+                    commit = push.commit if push else ""
+                    self._add_record(project, entry, address, is_past=is_past, commit=commit)
                 elif entry.step is Step.PUSHED and not is_past:
                     if start and not self._list_records(project, entry.branch):
-                        self._revive(project, _find_opening(channel, entry.branch, start), address)
-                    self._note_push(project, entry.branch, address)
+                        opening = _find_last(channel, Step.OPENED, entry.branch, start)
+                        self._revive(project, opening, address)
+                    self._record_push(project, entry, address)
             self._on_change(project)
         crashpoint(TRACKED)
         self._store_progress(channel, address, end)
 
-    def _add_record(self, project: str, entry: Entry, address: Address, *, is_past: bool) -> None:
+    def _add_record(
+        self, project: str, entry: Entry, address: Address, *, is_past: bool, commit: str = ""
+    ) -> None:
+        """Start to follow the pull request that an `OPENED` entry names, unless it has a record.
+
+        With `is_past`, the state that the first poll finds is not reported. `commit` is the
+        conversation's last push to its branch. A closed one is read again, as it may be reopened.
+        """
         repository = self._plan.forges[project]["repository"]
-        number = _NUMBER.search(entry.url)
-        if not number or derive_key(project, repository, int(number[1])) in self._shelf.records:
+        number = journal.PULL_NUMBER.search(entry.url)
+        if not number:
             return
-        record = Followed(
+        if known := self._store.records.get(derive_key(project, repository, int(number[1]))):
+            if known.is_closed and not is_past:
+                self._save(known._replace(changed_ms=wall_ms()))
+            return
+        record = PullRecord(
             project=project,
             repository=repository,
             number=int(number[1]),
@@ -119,53 +172,76 @@ class Tracker:
             url=entry.url,
             address=address,
             changed_ms=wall_ms(),
+            own_commit=commit,
             skips_past=is_past,
         )
-        self._store(record)
+        self._save(record)
 
-    def _list_records(self, project: str, branch: str) -> list[Followed]:
-        known = self._shelf.records.values()
+    def _list_records(self, project: str, branch: str) -> list[PullRecord]:
+        """Return the stored records of this branch's pull requests."""
+        known = self._store.records.values()
         return [record for record in known if (record.project, record.branch) == (project, branch)]
 
     def _revive(self, project: str, opening: Entry | None, address: Address) -> None:
-        """Somebody may have reopened it. If not, its first reading drops it without an event."""
-        if opening and address.is_persons:
+        """Follow an ended pull request again, because a person's request has used its branch.
+
+        Somebody may have reopened it. If not, the first poll causes no event.
+        """
+        if opening and address.is_from_person:
             self._add_record(project, opening, address, is_past=True)
 
-    def _note_push(self, project: str, branch: str, address: Address) -> None:
-        """A person's new request takes the pull request over, and it may have turns again."""
-        for record in self._list_records(project, branch):
-            pushed = record._replace(changed_ms=wall_ms())
-            if address.is_persons and not is_same_task(address, record.address):
-                pushed = pushed._replace(address=address, is_announced=False, turn_count=0)
-                pushed = pushed._replace(held_until_ms=0, held_by="")  # as after `!new`
-                pushed = pushed._replace(has_lost_access=False)
-            self._store(pushed)
+    def _record_push(self, project: str, push: Entry, address: Address) -> None:
+        """Mark the branch's pull requests as changed by a push of the request at `address`.
 
-    def _adopt_orphans(self, address: Address) -> None:
-        """Give a chat those pull requests of its home whose own chat 0.9 has not recorded."""
-        for record in list(self._shelf.records.values()):
+        A person's new request takes them over: their events go to its chat, and their count of
+        follow-up turns starts again.
+        """
+        for record in self._list_records(project, push.branch):
+            pushed = branch_moves.record_push(record, push.commit)._replace(changed_ms=wall_ms())
+            if address.is_from_person and not is_same_task(address, record.address):
+                pushed = pushed._replace(
+                    address=address,
+                    is_announced=False,
+                    has_lost_access=False,
+                    turn_count=0,
+                    held_until_ms=0,  # an earlier task's hold can be left over, as after `!new`
+                    held_by="",
+                )
+            self._save(pushed)
+
+    def _adopt_records_without_chat(self, address: Address) -> None:
+        """Give this chat the pull requests of its home directory that have no chat yet.
+
+        Release 0.9 did not always record which chat had opened a pull request.
+        """
+        for record in list(self._store.records.values()):
             if not record.address.channel and record.address.home == address.home:
-                # In a group, somebody else may have made it.
-                adopted = address._replace(task="", is_persons=bool(address.audience))
-                self._store(record._replace(address=adopted))
+                # Turns start only in a personal home: in a group, somebody else may have opened it.
+                adopted = address._replace(task="", is_from_person=bool(address.audience))
+                self._save(record._replace(address=adopted))
                 self._on_change(record.project)
 
-    def _store(self, record: Followed) -> None:
+    def _save(self, record: PullRecord) -> None:
+        """Store the record. While its project is not followed, its changes are not reported."""
         if is_followed(self._plan, record.project):
-            self._shelf.announce(record)
+            self._store.announce(record)
         else:
-            self._shelf.save(record._replace(skips_past=True))
+            self._store.save(record._replace(skips_past=True))
 
     def _store_progress(self, channel: Channel, address: Address, offset: int) -> None:
-        fields = {"source": self._source, "address": address._asdict(), "offset": offset}
+        """Store the conversation's latest request, and how far its push log has been read."""
+        fields = {"source": self._source, "address": address.to_json(), "offset": offset}
         channel.create()  # and its parent
         channel.write_record(records.FORGE_REQUEST, fields, flush=True)
 
     def _build_address(self, channel: Channel, request: PrepareRequest) -> Address:
+        """Return the chat and sender that get the news of this request's pull requests."""
         chat = request.origin
         sender = os.fsdecode(request.sender or b"")
-        is_automatic = chat.unprompted or chat.one_off or chat.webhook
+        is_automatic = chat.unprompted or chat.one_off or bool(chat.webhook)
+        is_reply = channel.has_record(records.FOLLOW_UP) and not (chat.unprompted or chat.pull)
+        if is_reply or chat.issue:  # a person has handed an issue over, if only by a label
+            is_automatic = False
         return Address(
             home=read_home(channel),
             session=request.session,
@@ -175,12 +251,16 @@ class Tracker:
             task=chat.task,
             client=chat.client,
             room=chat.room,
-            is_persons=bool(sender) and not is_automatic,
+            is_from_person=bool(sender) and not is_automatic,
             audience=self._list_audience(channel, sender, chat.people),
         )
 
-    def _recall_address(self, channel: Channel) -> Address:
-        """A conversation that can be handed off has a record of its first message."""
+    def _recover_address(self, channel: Channel) -> Address:
+        """Reconstruct the chat and sender of a conversation of release 0.9, which stored none.
+
+        A conversation that can be handed off has a record of its first message, which names the
+        chat. For any other, only the home is known.
+        """
         chat = channel.read_record(records.CHAT)
         name = str(chat.get("channel", ""))
         address = Address(read_home(channel))
@@ -192,13 +272,18 @@ class Tracker:
             session=chat["session"],
             channel=name,
             sender=sender,
-            is_persons=bool(audience and chat.get("place")),
+            is_from_person=bool(audience and chat.get("place")),
             audience=audience,
         )
 
     def _list_audience(
         self, channel: Channel, sender: str, people: Sequence[str]
     ) -> tuple[str, ...]:
+        """Return digests of the users who may see the news of one person's pull requests.
+
+        The result is empty unless the conversation runs in a personal home directory, because no
+        other has such a limit.
+        """
         if self._homes is None or not self._homes.is_personal(channel):
             return ()
         users = (sender, *self._homes.plan.agents)
@@ -206,23 +291,33 @@ class Tracker:
 
 
 def is_followed(plan: AcpPlan, project: str) -> bool:
-    """Events travel as late output."""
+    """Whether the project's pull requests are followed.
+
+    Besides the project's setting, the agent must be allowed to post between requests (late
+    output), because the news travels that way.
+    """
     settings = plan.projects.get(project)
     return bool(plan.late_output and settings and settings["follow"] != "off")
 
 
 def is_same_task(first: Address, second: Address) -> bool:
+    """Whether two addresses belong to the same request, or to retries of it."""
     if first.task:
         return first.task == second.task
     return first == second
 
 
-def _find_opening(channel: Channel, branch: str, end: int) -> Entry | None:
+def _find_last(channel: Channel, step: Step, branch: str, end: int = 0) -> Entry | None:
+    """Return the push log's last entry of this step for the branch, if any.
+
+    With `end`, only entries before that byte offset count.
+    """
     entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL), 0, end)
-    openings = [entry for entry in entries if entry.step is Step.OPENED and entry.branch == branch]
-    return openings[-1] if openings else None
+    matching = [entry for entry in entries if entry.step is step and entry.branch == branch]
+    return matching[-1] if matching else None
 
 
 def _read_offset(channel: Channel) -> int:
+    """Return the byte offset up to which the conversation's push log has been read."""
     offset = channel.read_record(records.FORGE_REQUEST).get("offset")
     return offset if isinstance(offset, int) else 0

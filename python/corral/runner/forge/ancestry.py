@@ -1,15 +1,18 @@
-"""Prove from a push's pack that its new commit descends from the old one. No I/O.
+"""Prove from a push's pack that its new commit descends from the old one.
 
 A push does not say whether it is forced. Git writes a pack's commits first, and each one's id is
 its hash, so its parents cannot be forged. gitformat-pack(5) has the format.
 """
 
+import asyncio
 import contextlib
 import hashlib
 import io
 import zlib
 from collections.abc import Iterator
 from typing import Final
+
+from corral.runner.forge.pushes import Push, Reader
 
 PREFIX_MAX_BYTES: Final = 8 * 1024 * 1024  # of the pack; its commits must be in there
 OBJECT_MAX_BYTES: Final = 1024 * 1024
@@ -21,13 +24,25 @@ _CHUNK_BYTES: Final = 4096
 _HEADER_BYTES: Final = 12
 
 
+async def only_adds_commits(push: Push, ref: str, read: Reader) -> bool:
+    """Whether a push provably keeps all commits that the server has for one of its refs.
+
+    `read` returns more bytes of the push's request.
+    """
+    pack = await push.read_pack(read, PREFIX_MAX_BYTES)
+    old = push.replaced.get(ref, "")
+    return await asyncio.to_thread(is_fast_forward, old, push.commits[ref], pack)
+
+
+async def list_sent_commits(push: Push, ref: str, read: Reader) -> list[str]:
+    """Return the commits that a push sends, which are those that git misses on the server."""
+    pack = await push.read_pack(read, PREFIX_MAX_BYTES)
+    return list(await asyncio.to_thread(_map_parents, pack, len(push.commits[ref]) // 2))
+
+
 def is_fast_forward(old: str, new: str, pack: bytes) -> bool:
-    """Whether the start of the pack proves it."""
-    parents = {}
-    with contextlib.suppress(ValueError, LookupError, zlib.error):  # where its commits end
-        for commit, text in _read_commits(pack, len(new) // 2):
-            header = text.partition(b"\n\n")[0].split(b"\n")
-            parents[commit] = list(_read_parents(header))
+    """Whether the commits at the start of a pack prove that `new` descends from `old`."""
+    parents = _map_parents(pack, len(new) // 2)
     pending = [new]
     while pending:
         commit = pending.pop()
@@ -37,8 +52,18 @@ def is_fast_forward(old: str, new: str, pack: bytes) -> bool:
     return False
 
 
+def _map_parents(pack: bytes, id_bytes: int) -> dict[str, list[str]]:
+    """Return the parents of each commit at the start of a pack."""
+    parents = {}
+    with contextlib.suppress(ValueError, LookupError, zlib.error):  # where its commits end
+        for commit, text in _read_commits(pack, id_bytes):
+            header = text.partition(b"\n\n")[0].split(b"\n")
+            parents[commit] = list(_read_parents(header))
+    return parents
+
+
 def _read_parents(header: list[bytes]) -> Iterator[str]:
-    """For git, only the lines right after the tree name parents."""
+    """Yield a commit's parents. For git, only the lines right after the tree name any."""
     for line in header[1:]:
         if not line.startswith(b"parent "):
             return
@@ -46,6 +71,7 @@ def _read_parents(header: list[bytes]) -> Iterator[str]:
 
 
 def _read_commits(pack: bytes, id_bytes: int) -> Iterator[tuple[str, bytes]]:
+    """Yield the id and text of each commit, up to the pack's first object of another kind."""
     stream = io.BytesIO(pack)
     count = int.from_bytes(stream.read(_HEADER_BYTES)[-4:])
     known: dict[int | str, bytes] = {}  # by offset and by id
@@ -53,8 +79,8 @@ def _read_commits(pack: bytes, id_bytes: int) -> Iterator[tuple[str, bytes]]:
     for _ in range(count):
         offset = stream.tell()
         first = stream.read(1)[0]
-        if first & 0x80:
-            _read_size(stream)
+        if first & 0x80:  # its size has further bytes
+            _skip_size(stream)
         kind = first >> 4 & 7
         if kind == _COMMIT:
             text = _inflate(stream)
@@ -74,13 +100,14 @@ def _read_commits(pack: bytes, id_bytes: int) -> Iterator[tuple[str, bytes]]:
         yield commit, text
 
 
-def _read_size(stream: io.BytesIO) -> None:
-    """Skip a size. The data itself tells it."""
+def _skip_size(stream: io.BytesIO) -> None:
+    """Skip a size field, which is not needed because the data shows where it ends."""
     while stream.read(1)[0] & 0x80:
         pass
 
 
 def _read_offset(stream: io.BytesIO) -> int:
+    """Read how many bytes before a delta its base object starts."""
     offset = -1
     for _ in range(10):
         byte = stream.read(1)[0]
@@ -91,6 +118,7 @@ def _read_offset(stream: io.BytesIO) -> int:
 
 
 def _inflate(stream: io.BytesIO) -> bytes:
+    """Decompress one object, and leave the stream at the next."""
     inflater = zlib.decompressobj()
     data = b""
     while not inflater.eof:
@@ -103,9 +131,10 @@ def _inflate(stream: io.BytesIO) -> bytes:
 
 
 def _apply_delta(base: bytes, delta: bytes) -> bytes:
+    """Build an object from a delta, whose operations copy from the base or insert new bytes."""
     stream = io.BytesIO(delta)
-    _read_size(stream)
-    _read_size(stream)
+    _skip_size(stream)
+    _skip_size(stream)
     result = bytearray()
     for (operation,) in iter(lambda: stream.read(1), b""):
         if operation & 0x80:
@@ -120,5 +149,8 @@ def _apply_delta(base: bytes, delta: bytes) -> bytes:
 
 
 def _read_sparse(stream: io.BytesIO, mask: int, count: int) -> int:
-    """Read a number of which only the bytes in the mask are present."""
+    """Read a number from a git delta, which stores only the bytes whose bit is in `mask`.
+
+    `count` is the most bytes that the number can have.
+    """
     return sum(stream.read(1)[0] << 8 * place for place in range(count) if mask >> place & 1)

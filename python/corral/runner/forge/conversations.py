@@ -1,4 +1,4 @@
-"""Give a conversation its route, and tell its model what that allows and what has happened."""
+"""Build a conversation's route to its forge, and the notes that tell the model about it."""
 
 import contextlib
 from pathlib import Path
@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from corral.core.text import join_paragraphs, sanitise_file_name
 from corral.runner.forge import home_branches, journal
+from corral.runner.forge.journal import Step
 from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.push_texts import format_branch
 from corral.runner.forge.routes import find_stem
@@ -35,6 +36,14 @@ _FOLLOW_UP_NOTE: Final = (
     "`cowboy issue show N` reads an issue. These leave out the text of bots, and of people who may "
     "not write the repository."
 )
+_BY_LABEL_NOTE: Final = (
+    "Note from the chat system: `git fetch` and `git push` work in your clone without a login, but "
+    "you can only add commits to the branch {branch}. For its pull request, push and then run "
+    "`cowboy pr open --title TEXT [--body TEXT] [--draft]`; gh and glab have no login. "
+    "`cowboy pr show` prints its checks and reviews, and `cowboy issue show N` reads an issue. "
+    "These leave out the text of bots, and of people who may not write the repository."
+)
+_ISSUE_NOTE: Final = "This conversation is for issue {number}."
 _IS_OPEN: Final = (
     "Note from the chat system: pull request {number} is open for the branch {branch}. A push "
     "there adds to it, and `cowboy pr open` there replaces its title and description. If this "
@@ -46,17 +55,26 @@ _HAS_OTHERS_PUSH: Final = (
     "{commit}. Fetch and merge their commits before you work there, and do not force-push over "
     "them."
 )
+_IS_MOVED_BACK: Final = (
+    "Note from the chat system: the branch {branch} has been reset to the earlier commit {commit}. "
+    "Fetch and reset to it before you work there, and do not push the dropped commits again unless "
+    "you are asked to."
+)
 
 
 class Briefing(NamedTuple):
-    """What the model must know about its pushed branches before a request."""
+    """The state of a conversation's pushed branches, as the model is told it before a request."""
 
-    note: str
-    has_ended: bool  # one of them was merged or deleted
+    note: str  # for the prompt; empty if there is nothing to tell
+    has_ended: bool  # one of the branches was merged or deleted
 
 
 def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> ForgeRoute:
-    """`branch` comes from a `Holding`, never from the clone."""
+    """Return what a conversation's git proxy needs: repository, token, branch and log files.
+
+    `base` is the project's part of that. `branch` decides what it may push. It must come from
+    the runner's `Holding`, and never from the clone, which the agent controls.
+    """
     route = base.copy()
     route["branch"] = find_stem(branch)  # after a merge, it has a number
     route["journal"] = str(channel.locate_record(records.FORGE_JOURNAL))
@@ -66,20 +84,30 @@ def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> 
     match channel.read_record(records.FOLLOW_UP):
         case {"number": int(number), "branch": str(followed)}:
             route["follow_up"] = FollowUp(number=number, branch=followed)
+    match channel.read_record(records.ISSUE):
+        case {"number": int(number), "by_label": bool(by_label)}:
+            route["issue"] = number
+            route["is_by_label"] = by_label
+        case _ if channel.has_record(records.ISSUE):  # damaged, so it gets the stricter rules
+            route["is_by_label"] = True
     return route
 
 
 def describe_route(route: ForgeRoute) -> str:
-    """Return the model's note."""
+    """Return the note that tells the model what it may push, and which commands it has."""
     if "follow_up" in route:
         return _FOLLOW_UP_NOTE.format(branch=format_branch(route["follow_up"]["branch"]))
-    return _NOTE.format(branch=route["branch"])
+    note = _BY_LABEL_NOTE if route.get("is_by_label") else _NOTE
+    if "issue" in route:
+        note = f"{note} {_ISSUE_NOTE.format(number=route['issue'])}"
+    return note.format(branch=route["branch"])
 
 
 def share_journals(agent: str, channels: Path) -> None:
-    """Give each home the branches that its conversations have pushed under release 0.9.
+    """Copy each conversation's logged pushes to the log of its home directory.
 
-    A conversation that has moved to another home brings no branches of the old one along.
+    Release 0.9 did not do that. A conversation that has moved to another home brings no branches
+    of the old one along.
     """
     for path in channels.glob(f"*.{records.FORGE_JOURNAL}"):
         home = _locate_home(agent, Channel.of_record(path))
@@ -89,7 +117,13 @@ def share_journals(agent: str, channels: Path) -> None:
 
 
 def mark_chat(channel: Channel, request: PrepareRequest) -> None:
-    """A person's request lets its conversation push all branches of its home."""
+    """Mark the conversation as serving a chat, if this request is a person's message.
+
+    Such a conversation may push the branches of all that share its home directory, and any other
+    only its own. An issue task's never is marked.
+    """
+    if channel.has_record(records.ISSUE):
+        return
     chat = request.origin
     is_automatic = chat.unprompted or chat.one_off or chat.webhook
     if is_automatic or request.approval or channel.has_record(records.SERVES_CHAT):
@@ -99,41 +133,64 @@ def mark_chat(channel: Channel, request: PrepareRequest) -> None:
 
 
 async def brief_model(lookups: Lookups, route: ForgeRoute) -> Briefing:
-    questions = dict.fromkeys(lookups.list_current(route), ())
-    findings = await lookups.ask(route, questions, wants_checks=False)
+    """Ask the forge about the conversation's latest branches, and return a note for the model.
+
+    It names open pull requests, and pushes by somebody else.
+    """
+    statuses = await lookups.ask(route, lookups.list_current(route), wants_checks=False)
     notes = []
-    for branch, finding in findings.items():
-        notes += _describe_branch(route, branch, finding.status)
-    has_ended = any(finding.has_ended for finding in findings.values())
+    for branch, status in statuses.items():
+        notes += _describe_branch(route, branch, status)
+    has_ended = any(status.has_ended for status in statuses.values())
     return Briefing(join_paragraphs(*notes), has_ended)
 
 
 def _describe_branch(route: ForgeRoute, branch: str, status: Status) -> list[str]:
+    """Return the model's notes on one branch: its open pull request, and somebody else's push."""
     name = format_branch(branch)
     notes = []
-    if status.pull and status.is_open:
+    if status.pull and status.is_open and "issue" not in route:  # a task has no unrelated requests
         base = format_branch(_locate_base(route, route["base"] or status.pull.base))
         own = route["branch"]
         notes.append(_IS_OPEN.format(number=status.pull.number, branch=name, own=own, base=base))
     has_ended = status.pull is not None and not status.is_open
-    if status.commit and status.is_ours is False and not has_ended:
+    has_others_commit = bool(status.commit) and status.is_ours is False
+    if has_others_commit and not has_ended:
         notes.append(_HAS_OTHERS_PUSH.format(branch=name, commit=status.commit[:12]))
+    elif not has_ended and _is_moved_back(route, branch, status.commit):
+        notes.append(_IS_MOVED_BACK.format(branch=name, commit=status.commit[:12]))
     return notes
 
 
+def _is_moved_back(route: ForgeRoute, branch: str, head: str) -> bool:
+    """Whether the branch is at a commit that Corral pushed before this conversation's last push."""
+    entries, _ = journal.read_entries(route["journal"])
+    accepted = [one.commit for one in entries if one.branch == branch and one.step is Step.PUSHED]
+    pushed = home_branches.read_own_commits(route, branch)
+    if not accepted or accepted[-1] not in pushed:
+        return False
+    return head in pushed[: pushed.index(accepted[-1])]
+
+
 def _locate_base(route: ForgeRoute, base: str) -> str:
+    """Return the base branch as the clone names it, such as `origin/main` or `upstream/main`."""
     upstream = find_upstream(route, base)
     return f"{upstream.remote}/{upstream.branch}" if upstream else f"origin/{base}"
 
 
 def read_home(channel: Channel) -> str:
-    """Without separate homes, all conversations share one."""
+    """Return the name of the conversation's home directory, which others may share.
+
+    Without separate homes, all share one.
+    """
     return sanitise_file_name(str(channel.read_record(records.HOME).get("name", SHARED_HOME)))
 
 
 def locate_homes(agent: str, channels: Path) -> Path:
+    """Return the folder with the push logs of all of the agent's home directories."""
     return (channels / f"branches-{agent}").absolute()
 
 
 def _locate_home(agent: str, channel: Channel) -> Path:
+    """Return the folder with the push logs of this conversation's home directory."""
     return locate_homes(agent, channel.directory.parent) / read_home(channel)

@@ -1,4 +1,4 @@
-"""What `cowboy pr show` and `cowboy issue show` print of a description and its comments. No I/O."""
+"""Format the description and comments for `cowboy pr show` and `cowboy issue show`. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -7,7 +7,7 @@ from corral.core.errors import UsageError
 from corral.core.text import storable
 from corral.runner.forge.facts import Comment, Issue, Pull
 from corral.runner.forge.quoting import Page, Passage, divide_pages, quote_label, quote_lines
-from corral.runner.forge.routes import ForgeRoute, is_followed_up
+from corral.runner.forge.routes import ForgeRoute, is_followed_up, is_unattended
 from corral.runner.forge.visible_text import remove_hidden
 
 TEXT_MAX_CHARS: Final = 1_000_000  # GitLab's limit for a note
@@ -20,10 +20,11 @@ _RIGHTS: Final = {
 
 
 class Discussion:
-    """An issue's or pull request's description and comments, in pages.
+    """The description and comments of an issue or pull request, quoted and divided into pages.
 
-    A follow-up turn gets only the text of writers, because nobody watches it. A long discussion
-    takes seconds to build.
+    `writers` says whether each author may write the repository. A turn that Corral starts to fix
+    a pull request gets only the text of those who may, because nobody watches it. A long
+    discussion takes seconds to build, so do that in a thread.
     """
 
     def __init__(
@@ -40,12 +41,17 @@ class Discussion:
         self._withheld_count = len(comments) - len(self._comments)
         self.pages: list[Page] = divide_pages(self._list_passages())
 
-    def format_page(self, number: int) -> str:
-        """Raises `UsageError` if there is no such page."""
+    def format_page(self, number: int, *, is_complete: bool = True) -> str:
+        """Return the text of one page, counted from 1, with the command that prints the next.
+
+        `is_complete` says that all comments could be read. Raises `UsageError` if there is no such
+        page.
+        """
         count = len(self.pages)
         if number > count:
             raise UsageError(f"there is no page {number}; the last one is {count}")
-        lines = [f"Comments: {len(self._comments) or 'none'}."]
+        heading = "Comments" if is_complete else "Comments that could be read"
+        lines = [f"{heading}: {len(self._comments) or 'none'}."]
         if self._withheld_count:
             lines.append(f"Left out, as no writer has written them: {self._withheld_count} more.")
         lines += self.pages[number - 1].lines
@@ -58,10 +64,20 @@ class Discussion:
         return "\n".join(lines)
 
     def _may_show(self, comment: Comment) -> bool:
-        is_writers = bool(self._writers.get(comment.author)) and not comment.is_bot
-        return is_writers or "follow_up" not in self._route
+        """Whether this conversation may read the comment.
+
+        An unattended one reads only people who may write the repository.
+        """
+        if not is_unattended(self._route):
+            return True
+        return bool(self._writers.get(comment.author)) and not comment.is_bot
 
     def _list_passages(self) -> list[Passage]:
+        """Return the description and comments in the order in which they are printed.
+
+        A pull request's reviews come before a long description, so that they start on the first
+        page.
+        """
         description = self._quote_description()
         if isinstance(self._subject, Issue):
             return [description, *map(self._quote_comment, self._comments)]
@@ -74,6 +90,10 @@ class Discussion:
         return [*first, *map(self._quote_comment, others)]
 
     def _quote_description(self) -> Passage:
+        """Return the title and description, or a remark if this conversation may not read them.
+
+        A turn that fixes a pull request may always read those of that pull request.
+        """
         subject = self._subject
         rights = _RIGHTS[self._writers.get(subject.author)]
         is_own = isinstance(subject, Pull) and is_followed_up(self._route, subject.number)
@@ -87,6 +107,7 @@ class Discussion:
         )
 
     def _quote_comment(self, comment: Comment) -> Passage:
+        """Return a comment under a heading that says its kind and its author's rights."""
         kind = f"A review ({comment.verdict})" if comment.verdict else "A comment"
         author = "a bot" if comment.is_bot else "somebody"
         heading = f"{kind} by {author} {_RIGHTS[self._writers.get(comment.author)]}"
@@ -102,6 +123,7 @@ class Discussion:
         )
 
     def _quote_text(self, markdown: str) -> list[str]:
+        """Return the text as quoted lines, without the parts that the web page hides."""
         lines = quote_lines(self._route, remove_hidden(storable(markdown[:TEXT_MAX_CHARS])))
         if len(markdown) > TEXT_MAX_CHARS:
             lines.append(f"What follows its first {TEXT_MAX_CHARS} characters is left out.")
@@ -109,7 +131,10 @@ class Discussion:
 
 
 def _order_comments(comments: Sequence[Comment]) -> tuple[list[Comment], list[Comment]]:
-    """Return the reviews and open threads, and then the rest. Each part has its newest first."""
+    """Split comments into the reviews and open threads on code, and the rest.
+
+    Each thread stays together, and within each kind the newest thread comes first.
+    """
     threads: dict[str, list[Comment]] = {}
     for comment in comments:
         threads.setdefault(comment.thread or comment.id, []).append(comment)

@@ -1,13 +1,18 @@
 """What a forge says about pull requests and issues, in the same terms for each forge. No I/O."""
 
+import re
 from enum import StrEnum
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
+
+ADDRESS: Final = "/corral"  # a comment that begins with it is meant for the agent
 
 
 class Pull(NamedTuple):
-    """A pull request. Once it is closed or merged, `head` stays the last commit that it had.
+    """A pull request, without its checks and comments.
 
-    Only `Forge.read_pull` fills in `has_conflict`, `merges_itself`, `ended_by` and `is_by_bot`.
+    `head` is its latest commit, and stays the same once it is closed or merged. Only
+    `Forge.read_pull` fills in `has_conflict`, `merges_itself`, `ended_by` and `is_by_bot`. It is
+    stored by `named_json`, so a new field needs a default.
     """
 
     number: int
@@ -26,6 +31,7 @@ class Pull(NamedTuple):
     merges_itself: bool = False  # by auto-merge or a merge queue
     ended_by: str = ""  # who merged or closed it, if the forge says
     is_by_bot: bool = False
+    merged: str = ""  # the forge's time of its merge, if it says
 
 
 class Issue(NamedTuple):
@@ -38,13 +44,30 @@ class Issue(NamedTuple):
     body: str
     author: str
     is_by_bot: bool = False
+    labels: tuple[str, ...] = ()
+    updated: str = ""  # the forge's time of its last change
+
+    def has_label(self, name: str) -> bool:
+        return name.casefold() in map(str.casefold, self.labels)
+
+
+class Labelling(NamedTuple):
+    """The forge's record that somebody has added a label to an issue."""
+
+    id: str
+    time: str  # as that of a `Comment`
+    author: str
+    is_by_bot: bool
 
 
 class CheckState(StrEnum):
+    """The state of one CI check, in the same terms for each forge. The most urgent comes first."""
+
     FAILED = "failed"
     CANCELLED = "cancelled"
     RUNNING = "running"  # or queued, or held by a timer
     WAITING = "waiting"  # for a person: a manual job that blocks, or an approval
+    MISSING = "missing"  # required by the base, and it has not reported
     SUPERSEDED = "superseded"  # cancelled, and its twin on the same commit runs or has a result
     TOLERATED = "tolerated"  # a failure that is allowed
     PASSED = "passed"
@@ -52,37 +75,64 @@ class CheckState(StrEnum):
 
 
 class Check(NamedTuple):
-    """The latest run of a check. `status` is the forge's word, and `job` identifies its log."""
+    """The latest run of one CI check on a commit, such as a job, a workflow or a commit status."""
 
     name: str
     state: CheckState
-    status: str
-    job: str = ""
-    detail: str = ""
+    status: str  # the forge's own word for that state
+    job: str = ""  # identifies its log for `Forge.read_log`; empty if it has none
+    detail: str = ""  # the forge's summary of the result
     is_group: bool = False  # a workflow or pipeline whose jobs are listed too
+    reason: str = ""  # why it has failed or was cancelled, if no log says that
+    has_started: bool = True  # False if it has failed without running, as when minutes are used up
+    origin: str = ""  # what runs it, such as a workflow, in terms that all branches share
+    base_name: str = ""  # its name on a base branch, if that can differ
+    app: int | None = None  # the GitHub app that reports it, if the forge says
 
 
-class Verdict(StrEnum):
+class ReviewVerdict(StrEnum):
+    """What a review says about a pull request as a whole."""
+
     APPROVED = "approved"
     CHANGES_REQUESTED = "changes requested"
     COMMENTED = "commented"
     DISMISSED = "dismissed"
 
 
-class Comment(NamedTuple):
-    """A review, which has a `verdict`; a comment on a `place` in the code; or another comment.
+class DiscussionPart(StrEnum):
+    """A part of a pull request's discussion, which a token may be unable to read on its own."""
 
-    `id` is unique within its pull request or issue, and `time` is in UTC, as 2026-01-31T23:59:59Z.
+    COMMENTS = "comments"
+    REVIEWS = "reviews"
+    THREADS = "comments on the code"
+
+
+class Comment(NamedTuple):
+    """Something that a person or bot has written on a pull request or issue.
+
+    It is a review if it has a `verdict`, a comment on the code if it has a `place`, and otherwise a
+    plain comment. `id` is unique within its pull request or issue, and `time` is in UTC, as
+    2026-01-31T23:59:59Z.
     """
 
     id: str
     time: str
     author: str
     text: str
-    verdict: Verdict | None = None
+    verdict: ReviewVerdict | None = None
     place: str = ""  # FILE or FILE:LINE
     review: str = ""  # the id of the review that it is part of
     thread: str = ""  # the same for a comment and its replies
     is_resolved: bool | None = False  # None if the forge does not say
     is_outdated: bool = False  # the code that it is about has changed
     is_bot: bool = False
+    is_lasting: bool = False  # an approval that the forge counts even after its author's objection
+
+    @property
+    def addresses_corral(self) -> bool:
+        """Whether it is no review, and begins with the word `/corral`."""
+        return not self.verdict and begins_with_address(self.text)
+
+
+def begins_with_address(text: str) -> bool:
+    return bool(re.match(rf"\s*{ADDRESS}(?![\w/-])", text, re.IGNORECASE))

@@ -1,46 +1,74 @@
-"""What a follow-up turn may push: further commits of its pull request, while they merge nothing."""
+"""The rules for a push that nobody watches: a follow-up turn's, or that of a task by label.
+
+It may only add commits to its own pull request, and only while they cannot be merged unreviewed.
+It may not bring back a commit that somebody has force-pushed away.
+"""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
-from corral.runner.forge import ancestry, pushes, readings
+from corral.runner.forge import ancestry, fact_readers, home_branches, journal, pushes
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.pushes import HEADS, Push
+from corral.runner.forge.journal import Step
+from corral.runner.forge.pushes import HEADS, Push, Reader
 from corral.runner.forge.routes import ForgeRoute
 from corral.runner.forge.status import Facts, make_status
 
 
-async def find_objection(
-    route: ForgeRoute, push: Push, read: Callable[[int], Awaitable[bytes]]
-) -> str:
-    """Return why the push is refused, or nothing. What it reads is added to the push's `head`."""
-    branch = route["follow_up"]["branch"]
+async def find_objection(route: ForgeRoute, push: Push, read: Reader) -> str:
+    """Return why an unattended turn may not make this push, or "".
+
+    `read` returns more of the push's request.
+    """
+    is_follow_up = "follow_up" in route
+    branch = route["follow_up"]["branch"] if "follow_up" in route else route["branch"]
+    who = "a follow-up" if is_follow_up else "this task"
     ref = HEADS + branch
     if list(push.commits) != [ref]:
-        return f"a follow-up may push only the branch {branch}"
+        return f"{who} may push only the branch {branch}"
     if objection := pushes.find_objection([route["branch"]], push):
         return objection
-    start = len(push.head) - len(b"PACK")
-    push.head += await read(ancestry.PREFIX_MAX_BYTES)
-    old = push.replaced.get(ref, "")
-    pack = bytes(push.head[start:])
-    if not await asyncio.to_thread(ancestry.is_fast_forward, old, push.commits[ref], pack):
-        return "a follow-up may only add commits to the branch that the server has; fetch and merge"
+    is_new = not is_follow_up and ref not in push.replaced
+    if not (is_new or await ancestry.only_adds_commits(push, ref, read)):
+        return f"{who} may only add commits to the branch that the server has; fetch and merge"
+    delivered = await asyncio.to_thread(_list_delivered, route, branch)
+    if delivered.intersection(await ancestry.list_sent_commits(push, ref, read)):
+        return "somebody else has removed an earlier commit from the branch; do not push it again"
     try:
-        return await _ask_forge(route)
+        return await _find_objection_on_forge(route)
     except ForgeError as error:
         return f"the forge does not say whether the pull request is approved: {error.message}"
 
 
-async def _ask_forge(route: ForgeRoute) -> str:
+def _list_delivered(route: ForgeRoute, branch: str) -> set[str]:
+    """Return the commits that Corral has pushed to the branch, except this conversation's failures.
+
+    A push whose outcome is unknown counts as failed, so that it can be repeated.
+    """
+    entries = [one for one in journal.read_entries(route["journal"])[0] if one.branch == branch]
+    tried = {entry.commit for entry in entries if entry.step is Step.PUSHING}
+    accepted = {entry.commit for entry in entries if entry.step is Step.PUSHED}
+    return set(home_branches.read_own_commits(route, branch)) - (tried - accepted)
+
+
+async def _find_objection_on_forge(route: ForgeRoute) -> str:
+    """Return why the pull request's state forbids a push: it has ended, or a push could merge.
+
+    Return "" if nothing does. Raises `ForgeError`.
+    """
     async with open_forge(route) as forge:
-        pull = await forge.read_pull(route["follow_up"]["number"])
+        if "follow_up" in route:
+            number = route["follow_up"]["number"]
+        elif opened := await forge.find_pull(route["branch"]):
+            number = opened.number
+        else:
+            return ""
+        pull = await forge.read_pull(number)
         if pull is None or pull.state != "open":
             return "the pull request is no longer open"
         if pull.merges_itself:
             return "the pull request is now set to merge by itself, so only a person may push to it"
-        facts = await readings.add_reviews(forge, Facts(pull.head, pull))
+        facts = await fact_readers.add_reviews(forge, Facts(pull.head, pull))
     if make_status(facts).may_be_approved:
         return "the pull request is now approved, so only a person may push to it"
     return ""

@@ -19,7 +19,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.http import client
 from corral.core.http.proxies import ProxyUrlError, find_proxy
 from corral.runner import crashpoints
-from corral.runner.forge import home_branches, pushes, routes
+from corral.runner.forge import home_branches, pushes, rewrites, routes
 from corral.runner.forge.journal import Entry, Step, record_intent, record_result
 from corral.runner.forge.pushes import Push
 from corral.runner.network.tunnels import CONNECT_TIMEOUT_S
@@ -34,22 +34,20 @@ _NOT_SENT: Final = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError
 
 
 class _RefusedError(Exception):
-    """The server has certainly changed nothing. Git shows the message."""
+    """A request was refused, and the server has certainly changed nothing. Git shows why."""
 
 
 class GitProxy:
-    """Serves git's smart HTTP protocol below `/git/`."""
+    """The git server that a sandbox sees: it serves git's smart HTTP protocol below `/git/`."""
 
     def __init__(self, route: routes.ForgeRoute, http: aiohttp.ClientSession) -> None:
         self._route = route
         self._http = http
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        if "/info/lfs/" in request.path:  # its responses pass the credential on to the client
-            if self._route["branch"] and b'"upload"' in await _read_up_to(request.content, 64):
-                record_result(self._route["journal"], Entry(Step.PUSH_REFUSED))  # git gives up
-            message = "Corral: Git LFS does not work with a project's token"
-            return web.json_response({"message": message}, status=HTTPStatus.NOT_IMPLEMENTED)
+        """Answer one request of the agent's git. A failure becomes a text that git shows."""
+        if "/info/lfs/" in request.path:
+            return await self._refuse_lfs(request)
         try:
             return await self._dispatch(request)
         except _RefusedError as error:  # after a 401, git would ask for a password
@@ -58,7 +56,16 @@ class GitProxy:
             text = f"Corral: {self._route['url']} has failed, or its response was cut\n"
             return web.Response(status=HTTPStatus.BAD_GATEWAY, text=text)
 
+    async def _refuse_lfs(self, request: web.BaseRequest) -> web.Response:
+        """Refuse Git LFS, because its server's responses pass the credential on to the client."""
+        is_upload = b'"upload"' in await _read_up_to(request.content, 64)
+        if is_upload and self._route["branch"]:  # git then gives up its push
+            record_result(self._route["journal"], Entry(Step.PUSH_REFUSED))
+        message = "Corral: Git LFS does not work with a project's token"
+        return web.json_response({"message": message}, status=HTTPStatus.NOT_IMPLEMENTED)
+
     async def _dispatch(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Forward a fetch or a listing of refs, and check a push. Refuse anything else."""
         route = self._route
         match = _PATH.fullmatch(request.raw_path)
         if match is None or request.method != ("GET" if match[2] else "POST"):
@@ -70,24 +77,25 @@ class GitProxy:
         if service == FETCH:
             headers = _select_headers(request, ["Git-Protocol"] if lists_refs else _FETCH_HEADERS)
             body = None if lists_refs else request.content.iter_any()
-            async with self._call(FETCH, headers, body) as response:
-                return await self._stream(request, response)
+            async with self._call_server(FETCH, headers, body) as response:
+                return await self._relay_response(request, response)
         if not route["branch"]:
             raise _RefusedError("only a conversation can push")
         if not lists_refs:
             return await self._filter_push(request)
         try:
-            async with self._call(PUSH, {}, None) as response:
-                return await self._stream(request, response)
+            async with self._call_server(PUSH, {}, None) as response:
+                return await self._relay_response(request, response)
         except (_RefusedError, aiohttp.ClientError, OSError):
             record_result(route["journal"], Entry(Step.PUSH_FAILED))
             raise
 
     async def _filter_push(self, request: web.BaseRequest) -> web.Response:
+        """Forward a push if it is allowed, and tell git which refs were accepted or rejected."""
         push = await pushes.read_push(partial(_read_up_to, request.content))
         report = b""
         try:
-            if push.head != pushes.FLUSH or not push.is_parsed:  # git's probe before a large push
+            if not push.is_probe:
                 report = await self._forward_push(request, push)
         except _RefusedError as error:
             if not push.commits:
@@ -97,7 +105,10 @@ class GitProxy:
         return web.Response(body=report, content_type=f"application/x-{PUSH}-result")
 
     async def _forward_push(self, request: web.BaseRequest, push: Push) -> bytes:
-        """Return the server's report. A ref that it does not name gets no result in the journal."""
+        """Check a push, log it and send it. Return the server's verdict on each ref.
+
+        A ref that the server's response does not name gets no result in the log.
+        """
         journal = self._route["journal"]
         if objection := await self._find_objection(request, push):
             record_result(journal, Entry(Step.PUSH_REFUSED))
@@ -112,7 +123,7 @@ class GitProxy:
 
         headers = _select_headers(request, ["Content-Length"])
         try:
-            async with self._call(PUSH, headers, _rejoin_body(push, request)) as response:
+            async with self._call_server(PUSH, headers, _rejoin_body(push, request)) as response:
                 report = await _read_up_to(response.content, REPORT_MAX_BYTES)
         except _RefusedError as error:
             report = pushes.format_refusal(push, str(error))
@@ -128,18 +139,25 @@ class GitProxy:
         return routes.hide_token(self._route, report)
 
     async def _find_objection(self, request: web.BaseRequest, push: Push) -> str:
+        """Return why the push may not go to the server, or nothing if it may."""
         route = self._route
-        if "follow_up" not in route:
-            return pushes.find_objection(home_branches.list_stems(route), push)
-        from corral.runner.forge import follow_ups
+        read = partial(_read_up_to, request.content)
+        if routes.is_unattended(route):
+            from corral.runner.forge import follow_ups
 
-        return await follow_ups.find_objection(route, push, partial(_read_up_to, request.content))
+            return await follow_ups.find_objection(route, push, read)
+        if objection := pushes.find_objection(home_branches.list_stems(route), push):
+            return objection
+        return await rewrites.find_objection(route, push, read)
 
     @contextlib.asynccontextmanager
-    async def _call(
+    async def _call_server(
         self, service: str, headers: dict[str, str], body: AsyncIterator[bytes] | None
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Call the service or, without a body, list its refs. Yield only a git response."""
+        """Send a request with the token to the server, and yield its response if that is git's.
+
+        Without a body, the request lists the service's refs.
+        """
         route = self._route
         if not route["token"]:
             raise _RefusedError(f"{route['variable']} holds no token; tell the operator")
@@ -172,9 +190,10 @@ class GitProxy:
                 raise aiohttp.ClientError
             yield response
 
-    async def _stream(
+    async def _relay_response(
         self, request: web.BaseRequest, response: aiohttp.ClientResponse
     ) -> web.StreamResponse:
+        """Pass the server's response on to the agent, with the token overwritten."""
         stream = web.StreamResponse(headers={"Content-Type": response.content_type})
         held_bytes = max(map(len, routes.list_token_forms(self._route)))
         tail = b""  # may be the token's beginning
@@ -192,6 +211,7 @@ class GitProxy:
 
 
 def _explain_status(route: routes.ForgeRoute, service: str, status: int) -> str:
+    """Say what the server's redirect or client error means, and who can fix it."""
     token = f"the token in {route['variable']}"
     repository = route["repository"]
     if status == HTTPStatus.UNAUTHORIZED:
@@ -209,6 +229,7 @@ def _select_headers(request: web.BaseRequest, names: Iterable[str]) -> dict[str,
 
 
 def _list_intents(push: Push) -> list[Entry]:
+    """Return the log entries that are stored before a push: each old and each new commit."""
     intents = [
         Entry(Step.REPLACING, ref.removeprefix(pushes.HEADS), commit)
         for ref, commit in push.replaced.items()
@@ -217,16 +238,19 @@ def _list_intents(push: Push) -> list[Entry]:
 
 
 def _list_entries(push: Push, steps: Mapping[str, Step]) -> list[Entry]:
+    """Return a log entry for each pushed ref in `steps`, with its step and new commit."""
     return [Entry(steps[ref], ref.removeprefix(pushes.HEADS), push.commits[ref]) for ref in steps]
 
 
 async def _rejoin_body(push: Push, request: web.BaseRequest) -> AsyncIterator[bytes]:
-    yield bytes(push.head)
+    """Yield the whole request: what was read for the checks, and then the rest."""
+    yield bytes(push.received)
     async for chunk in request.content.iter_any():
         yield chunk
 
 
 async def _read_up_to(stream: aiohttp.StreamReader, size: int) -> bytes:
+    """Read `size` bytes, or fewer if the stream ends first."""
     try:
         return await stream.readexactly(size)
     except asyncio.IncompleteReadError as error:

@@ -1,14 +1,14 @@
 """The branches that a home's conversations have pushed, which its chats may all continue.
 
-A home has a folder with one journal for each conversation's branch, `corral/ID`, which also covers
-`corral/ID-…`. Proxies append to them, and no sandbox sees them.
+A conversation's branch `corral/ID` is the *stem* of itself and of each `corral/ID-…`. A home has a
+folder with one journal for each stem. Proxies append to them, and no sandbox sees them.
 """
 
 import contextlib
 import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import quote, unquote
 
 from corral.runner.forge import journal
@@ -19,15 +19,11 @@ from corral.runner.storage.directories import make_private
 _SHARED_STEPS: Final = (Step.PUSHING, Step.REPLACING)
 
 
-class Commits(NamedTuple):
-    """The commits that a branch has had at Corral's pushes, oldest first."""
-
-    ours: list[str]
-    others: list[str]
-
-
 def list_stems(route: ForgeRoute) -> list[str]:
-    """Return the conversation's own branch and, if it serves a chat, the others of its home."""
+    """Return the branch prefixes `corral/ID` that a conversation may push.
+
+    That is its own and, if it serves a chat, those of all conversations in its home directory.
+    """
     stems = [route["branch"]]
     if os.path.lexists(route["chat_mark"]):
         with contextlib.suppress(OSError):
@@ -36,7 +32,10 @@ def list_stems(route: ForgeRoute) -> list[str]:
 
 
 def share_entries(home: str | Path, entries: Sequence[Entry]) -> None:
-    """Record the intent of a push for the whole home. Raises `OSError`."""
+    """Copy a conversation's push attempts to the log that its home directory shares.
+
+    Raises `OSError`.
+    """
     shared = [entry for entry in entries if entry.step in _SHARED_STEPS]
     for stem in {find_stem(entry.branch) for entry in shared}:
         path = _locate_journal(home, stem)
@@ -47,8 +46,16 @@ def share_entries(home: str | Path, entries: Sequence[Entry]) -> None:
             journal.record_intent(path, *new)
 
 
+def append_entries(home: str | Path, stem: str, entries: Sequence[Entry]) -> None:
+    """Add to the home directory's log of a stem. Raises `OSError`."""
+    journal.record_intent(_locate_journal(home, stem), *entries)
+
+
 def drop_foreign(home: Path, entries: Sequence[Entry]) -> list[Entry]:
-    """Leave out the entries of branches that only other homes have. Raises `OSError`."""
+    """Return the log entries, except those of branches that only other homes have pushed.
+
+    `home` is the folder with the push logs of one home directory. Raises `OSError`.
+    """
     foreign = set()
     for stem in {find_stem(entry.branch) for entry in entries if entry.branch}:
         path = _locate_journal(home, stem)
@@ -58,30 +65,63 @@ def drop_foreign(home: Path, entries: Sequence[Entry]) -> list[Entry]:
 
 
 def read_history(route: ForgeRoute, stem: str) -> list[Entry]:
-    """Return the home's entries for this branch, and then all of the conversation's own."""
+    """Return the logged pushes to the branches with the prefix `stem`, such as `corral/ID`.
+
+    Those of all conversations in the home directory come first, and then this conversation's
+    whole log.
+    """
     shared, _ = journal.read_entries(_locate_journal(route["home"], stem))
     own, _ = journal.read_entries(route["journal"])
     return shared + own
 
 
-def read_commits(route: ForgeRoute, branch: str) -> Commits:
-    entries = [entry for entry in read_history(route, find_stem(branch)) if entry.branch == branch]
-    ours = [entry.commit for entry in entries if entry.step is Step.PUSHING]
-    replaced = [entry.commit for entry in entries if entry.step is Step.REPLACING]
-    others = [commit for commit in dict.fromkeys(replaced) if commit not in ours]
-    return Commits(ours, others)
+def read_own_commits(route: ForgeRoute, branch: str) -> list[str]:
+    """Return the commits that conversations of this home directory tried to push to a branch."""
+    return _select_pushed(read_history(route, find_stem(branch)), branch)
+
+
+def read_foreign_tips(route: ForgeRoute, branch: str, current: str) -> dict[str, list[str]]:
+    """Return the tips that other people have pushed to a branch, whose changes must not be lost.
+
+    The branch is now at `current`. A tip is somebody else's if the branch had it without a push of
+    ours. Each maps to the commits that we had pushed before it, oldest first, so that the caller
+    can tell their changes from ours.
+    """
+    ours: list[str] = []
+    foreign_tips: dict[str, list[str]] = {}
+    history = dict.fromkeys(read_history(route, find_stem(branch)))  # both journals have ours
+    for entry in (*history, Entry(Step.REPLACING, branch, current)):
+        commit = entry.commit
+        if entry.branch != branch or not commit.strip("0"):
+            continue
+        if entry.step is Step.PUSHING:
+            ours.append(commit)
+        elif entry.step is Step.REPLACING and commit not in ours:
+            foreign_tips.setdefault(commit, ours.copy())
+        elif entry.step is Step.REPLACING:
+            # If the branch is back at a commit from before a tip, that tip has been withdrawn.
+            foreign_tips = {
+                tip: earlier for tip, earlier in foreign_tips.items() if commit not in earlier
+            }
+    return foreign_tips
 
 
 def list_pushed(home: Path, branch: str) -> list[str]:
-    """Return the commits that a home has pushed to the branch."""
+    """Return the commits that the conversations of one home directory pushed to the branch."""
     entries, _ = journal.read_entries(_locate_journal(home, find_stem(branch)))
-    return [one.commit for one in entries if one.branch == branch and one.step is Step.PUSHING]
+    return _select_pushed(entries, branch)
 
 
 def locate_lock(route: ForgeRoute, branch: str) -> Path:
-    """Return a file that all conversations which may push this branch have in common."""
+    """Return the file to lock for a branch, which is the same for all who may push it."""
     return _locate_journal(route["home"], find_stem(branch))
 
 
+def _select_pushed(entries: Sequence[Entry], branch: str) -> list[str]:
+    """Return the commits of the logged attempts to push to this branch."""
+    return [one.commit for one in entries if one.branch == branch and one.step is Step.PUSHING]
+
+
 def _locate_journal(home: str | Path, stem: str) -> Path:
+    """Return the file in which a home directory logs pushes to branches with this prefix."""
     return Path(home, quote(stem, safe=""))

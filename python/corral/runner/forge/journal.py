@@ -7,16 +7,23 @@ would keep it. An intent that no result follows has an unknown outcome.
 import contextlib
 import json
 import os
+import re
 from enum import StrEnum
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from corral.core.files import sync_folder
 
+PULL_NUMBER: Final = re.compile(r"/([1-9][0-9]{0,8})\Z")  # in an entry's `url`
 READ_MAX_BYTES: Final = 1024 * 1024  # of the newest entries
 
 
 class Step(StrEnum):
+    """What an entry in the log of pushes and pull requests records.
+
+    A step that ends in "-ing" is an intent, stored beforehand.
+    """
+
     PUSHING = "pushing"
     REPLACING = "replacing"  # the commit that the branch has before that push
     PUSHED = "pushed"
@@ -26,12 +33,15 @@ class Step(StrEnum):
     OPENED = "opened"
     OPEN_FAILED = "open_failed"
     RETITLED = "retitled"
+    TITLED = "titled"  # only in a home's journal; `commit` is a hash of the text
+    DESCRIBED = "described"  # likewise
 
 
 class Entry(NamedTuple):
-    """One step on one branch, whose name lacks `refs/heads/`.
+    """One line in the log of pushes and pull requests: what happened to one branch.
 
-    Release 0.9 skips an entry with a new step or a new field, so known steps get no further field.
+    The branch's name lacks `refs/heads/`. Release 0.9 skips an entry with a new step or a new
+    field, so known steps get no further field.
     """
 
     step: Step
@@ -41,7 +51,10 @@ class Entry(NamedTuple):
 
 
 def record_intent(journal: str | Path, *entries: Entry) -> None:
-    """Append and flush. Raises `OSError`, and then nothing may be sent to the server."""
+    """Durably log a push or pull request that is about to be sent to the server.
+
+    Raises `OSError`, and then nothing may be sent.
+    """
     # The first newline ends a line that a full disk has cut.
     lines = "".join(f"\n{json.dumps(entry)}\n" for entry in entries).encode()
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
@@ -53,13 +66,19 @@ def record_intent(journal: str | Path, *entries: Entry) -> None:
 
 
 def record_result(journal: str | Path, *entries: Entry) -> None:
-    """Append what is certain. If the disk refuses, the runner asks the server."""
+    """Log the certain outcome of a push or pull request.
+
+    If the disk refuses, the runner later asks the server.
+    """
     with contextlib.suppress(OSError):
         record_intent(journal, *entries)
 
 
 def read_entries(journal: str | Path, start: int = 0, end: int = 0) -> tuple[list[Entry], int]:
-    """Return the whole entries between these offsets, or to the end, and the offset after them."""
+    """Return a push log's complete entries between two byte offsets, and the offset after them.
+
+    An `end` of 0 means the end of the file. A missing journal is empty.
+    """
     try:
         with Path(journal).open("rb") as file:
             end = end or file.seek(0, os.SEEK_END)

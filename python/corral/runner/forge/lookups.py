@@ -5,14 +5,13 @@ A child process asks, because the runner has neither TLS nor threads.
 
 import asyncio
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from corral.core import logs
 from corral.runner.forge import home_branches, push_texts
-from corral.runner.forge.push_texts import Finding
 from corral.runner.forge.routes import ForgeRoute
-from corral.runner.forge.status import parse_status
+from corral.runner.forge.status import Status, parse_status
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.python_command import build_python_command
 from corral.runner.sandbox.confinement import OUTSIDE
@@ -27,7 +26,10 @@ _log = logs.get("cowboy.runner")
 
 
 class Lookups:
-    """The questions to forges. It remembers the branches that need no further one."""
+    """Asks a forge for the current state of branches and their pull requests.
+
+    It remembers which branches were merged or deleted, so that `list_current` can skip them.
+    """
 
     def __init__(self, git: Git) -> None:
         self._git = git
@@ -37,42 +39,46 @@ class Lookups:
         """Return the conversation's latest pushed branches, except those known to have ended."""
         branches = push_texts.list_branches(home_branches.read_history(route, route["branch"]))
         latest = branches[: push_texts.BRANCHES_SHOWN_MAX]
-        return [branch for branch in latest if _identify(route, branch) not in self._ended]
+        return [branch for branch in latest if _build_key(route, branch) not in self._ended]
 
     async def ask(
-        self, route: ForgeRoute, questions: Mapping[str, Sequence[str]], *, wants_checks: bool
-    ) -> dict[str, Finding]:
-        """`questions` has each branch, with the commits that the pushes in question replaced.
+        self, route: ForgeRoute, branches: Sequence[str], *, wants_checks: bool
+    ) -> dict[str, Status]:
+        """Return each branch's status from the forge, with its checks only if `wants_checks`.
 
-        A branch about which the server could not be asked has no finding.
+        A branch that could not be looked up in time is left out.
         """
-        if not questions:
+        if not branches:
             return {}
-        keys = {branch: _identify(route, branch) for branch in questions}
+        keys = {branch: _build_key(route, branch) for branch in branches}
         command = build_python_command(f"{__package__}.lookup_main")
-        question = json.dumps([route, questions, wants_checks, FORGE_TIMEOUT_S]).encode()
+        question = json.dumps([route, branches, wants_checks, FORGE_TIMEOUT_S]).encode()
         try:
             async with asyncio.timeout(START_TIMEOUT_S + FORGE_TIMEOUT_S):
                 output = await self._git.read_output(command, {}, OUTSIDE, question)
-            findings = {
-                branch: Finding(parse_status(status), dropped)
-                for branch, (status, dropped) in json.loads(output).items()
+            statuses = {
+                branch: parse_status(values) for branch, values in json.loads(output).items()
             }
         except (CommandError, OSError, TypeError, ValueError) as error:
             _log.warning("forge_not_asked", error=type(error).__name__)
             return {}
-        for branch, finding in findings.items():
-            self._note_end(keys[branch], finding)
-        return findings
+        for branch, status in statuses.items():
+            self._remember_if_ended(keys[branch], status)
+        return statuses
 
-    def _note_end(self, key: _Key, finding: Finding) -> None:
-        if finding.has_ended:
+    def _remember_if_ended(self, key: _Key, status: Status) -> None:
+        """Remember a merged or deleted branch. The oldest is dropped if there are too many."""
+        if status.has_ended:
             self._ended[key] = None
         if len(self._ended) > ENDED_MAX:
             del self._ended[next(iter(self._ended))]
 
 
-def _identify(route: ForgeRoute, branch: str) -> _Key:
-    """A further push revives a branch, even if it repeats one that has failed."""
-    commits = home_branches.read_commits(route, branch).ours
+def _build_key(route: ForgeRoute, branch: str) -> _Key:
+    """Return the key under which a branch is remembered as ended.
+
+    It includes the number of pushes, because a further push revives the branch, even if it repeats
+    one that has failed.
+    """
+    commits = home_branches.read_own_commits(route, branch)
     return route["repository"], branch, len(commits)

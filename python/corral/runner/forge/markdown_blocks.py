@@ -37,18 +37,22 @@ _HTML_BLOCKS: Final = [
 ]
 _LONE_TAG: Final = re.compile(rf" {{0,3}}</?[a-zA-Z][a-zA-Z0-9-]*+{ATTRIBUTES}> *$")
 
-Kind = Literal["text", "html", "code", "fence", "blank"]
+BlockKind = Literal["text", "html", "code", "fence", "blank"]
 
 
 @dataclass
 class Block:
-    """Consecutive lines of one kind. `fence` is the line that opens a code block."""
+    """Consecutive lines of Markdown that form one paragraph, code block or HTML block.
 
-    kind: Kind
+    The line that opens a fenced code block is a block of its own, of the kind `fence`.
+    """
+
+    kind: BlockKind
     lines: list[str] = field(default_factory=list)
 
 
 def split_blocks(markdown: str) -> list[Block]:
+    """Split Markdown into blocks, whose lines together are exactly the source."""
     splitter = _Splitter()
     for line in _LINE.findall(markdown):
         splitter.add_line(line)
@@ -56,15 +60,19 @@ def split_blocks(markdown: str) -> list[Block]:
 
 
 class _Splitter:
-    """The blocks so far, and what is still open."""
+    """A parser that takes Markdown line by line, and collects its `blocks`.
+
+    A *container* is a block quote or list item that the current line is inside.
+    """
 
     def __init__(self) -> None:
         self.blocks: list[Block] = []
         self._containers: list[int] = []
-        self._open: Kind | None = None
+        self._open: BlockKind | None = None
         self._end = _BLANK  # of an open code or HTML block
 
     def add_line(self, line: str) -> None:
+        """Add the line to the open block if it continues that, or else start a new block."""
         rest = line.rstrip(" \t\r\n").expandtabs(4)
         rest, depth = self._skip_containers(rest)
         if self._open in ("code", "html") and depth == len(self._containers):
@@ -72,16 +80,16 @@ class _Splitter:
             if self._end.search(rest):
                 self._open = None
             return
-        in_text = self._open == "text"
         rest, added = _read_containers(rest, DEPTH_MAX - depth)
-        kind, end = _classify(rest, in_text=in_text and not added)
-        is_single = kind == "text" and _SINGLE_LINE.match(rest)
-        if kind == "text" and in_text and not added and not is_single:
+        in_paragraph = self._open == "text" and not added
+        kind, end = _classify(rest, in_text=in_paragraph)
+        is_paragraph_line = kind == "text" and not _SINGLE_LINE.match(rest)  # no heading or rule
+        if in_paragraph and is_paragraph_line:
             self.blocks[-1].lines.append(line)
             return
         self._containers[depth:] = added
         self.blocks.append(Block(kind, [line]))
-        self._open = "text" if kind == "text" and not is_single else None
+        self._open = "text" if is_paragraph_line else None
         if end and kind == "fence":
             self.blocks.append(Block("code"))
             self._open = "code"
@@ -91,7 +99,10 @@ class _Splitter:
             self._end = end
 
     def _skip_containers(self, rest: str) -> tuple[str, int]:
-        """Return the line without the open containers' markers, and how many it continues."""
+        """Strip the markers of the open quotes and list items that a line continues.
+
+        Return what is left of the line `rest`, and how many of them it continues.
+        """
         for depth, container in enumerate(self._containers):
             if container == _QUOTE:
                 marker = _QUOTE_MARKER.match(rest)
@@ -106,6 +117,11 @@ class _Splitter:
 
 
 def _read_containers(rest: str, count_max: int) -> tuple[str, list[int]]:
+    """Strip the markers that open new quotes or list items, at most `count_max`, from a line.
+
+    Return what is left of the line `rest`, and for each marker `_QUOTE` or the item's
+    indentation.
+    """
     added: list[int] = []
     while len(added) < count_max:
         if marker := _QUOTE_MARKER.match(rest):
@@ -118,8 +134,12 @@ def _read_containers(rest: str, count_max: int) -> tuple[str, list[int]]:
     return rest, added
 
 
-def _classify(rest: str, *, in_text: bool) -> tuple[Kind, re.Pattern[str] | None]:
-    """Return the kind of block that the line starts, and what its last line matches."""
+def _classify(rest: str, *, in_text: bool) -> tuple[BlockKind, re.Pattern[str] | None]:
+    """Return the kind of Markdown block that a line starts, and a pattern for its last line.
+
+    `rest` is the line without its quote and list markers. `in_text` says whether it follows a
+    line of a paragraph, which indented code and a lone HTML tag cannot interrupt.
+    """
     if not rest:
         return "blank", None
     if rest.startswith("    "):

@@ -1,4 +1,7 @@
-"""A sandbox's proxy that also serves the forge port. It imports the handlers on first use."""
+"""The program of a sandbox's proxy, for a project with a token.
+
+Besides the network, it serves the forge port, through which git and `cowboy pr` reach the server.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -17,10 +20,11 @@ def main() -> None:
 async def serve_forge(
     route: ForgeRoute, http: "ClientSession", request: "BaseRequest"
 ) -> "StreamResponse":
+    """Answer a request to the forge port. The handlers are imported late, for a fast start."""
     from corral.runner.forge.git_proxy import GitProxy
 
     if not request.path.startswith("/pr/"):
         return await GitProxy(route, http).handle(request)
-    from corral.runner.forge.pull_requests import serve_pull_request
+    from corral.runner.forge.command_handlers import serve_pull_request
 
     return await serve_pull_request(route, request)

@@ -1,6 +1,8 @@
 """End a conversation's messages with a line about the pushes since its previous one.
 
-In a project with a token, every reply has the line, so that the agent's text cannot pass for it.
+In a project with a token, every reply with the agent's text has the line, so that the text cannot
+pass for it.
+
 A message claims a part of the journal under its turn's id, before it is sent. Whatever is sent
 under that id after a kill gets the same part, and no other message does.
 """
@@ -12,11 +14,13 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.crashpoints import crashpoint, register
+from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
 from corral.core.wire import push_line
-from corral.runner.forge import conversations, journal, push_texts
+from corral.core.wire.costs import TaskCost
+from corral.runner.forge import conversations, issue_results, journal, push_texts
 from corral.runner.forge.lookups import Lookups
-from corral.runner.forge.push_texts import Finding
+from corral.runner.forge.status import Status
 from corral.runner.projects.git import Git
 from corral.runner.projects.lineage import read_lineage
 from corral.runner.protocol.forge_route import ForgeRoute
@@ -25,6 +29,7 @@ from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.markdown import close_fence
 from corral.runner.replies.outcome import add_facts
 from corral.runner.replies.quiet import is_quiet_word
+from corral.runner.spending.texts import format_estimate
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
@@ -32,85 +37,107 @@ CLAIMED: Final = register("forge.report.claimed", "a message has its pushes, and
 CLAIMS_MAX: Final = 16
 
 
-Listener = Callable[[Channel, RunResult, Sequence[journal.Entry], Mapping[str, Finding]], None]
+Listener = Callable[[Channel, RunResult, Sequence[journal.Entry], Mapping[str, Status]], None]
 
 
 class PushReports:
-    """The lines of one source's conversations. `on_message` learns of each, before it is sent."""
+    """Ends each message to a chat with a line on what the agent has pushed since the last one.
+
+    `on_message` is called before each message is sent, with the logged pushes that the message
+    reports and the status of their branches. `on_cost` then gets the total of its task.
+    """
 
     def __init__(self, agent: str, plan: AcpPlan, channels: Path, git: Git) -> None:
         self.on_message: Listener = lambda *_: None
+        self.on_cost: Callable[[Channel, TaskCost], None] = lambda *_: None
         self._agent = agent
         self._plan = plan
         self._lookups = Lookups(git)
         conversations.share_journals(agent, channels)
 
     def has_news(self, channel: Channel) -> bool:
-        """Whether the journal has entries that no message has claimed."""
-        start = _find_end(_read_claims(channel))
+        """Whether the conversation has logged pushes or pull requests that no message reported."""
+        start = _find_claimed_end(_read_claims(channel))
         entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL), start)
         return bool(entries)
 
-    async def add_line(self, channel: Channel, turn: str, result: RunResult) -> RunResult:
-        """Return the result with its line. If the conversation never pushed, this does not wait."""
+    async def add_line(
+        self, channel: Channel, turn: str, result: RunResult, *, is_from_corral: bool = False
+    ) -> RunResult:
+        """Return a turn's result with the line that reports its conversation's pushes.
+
+        `is_from_corral` means that Corral wrote the whole reply, which then gets the line only for
+        a new push. If the conversation has never pushed, the server is not asked, so this does not
+        wait.
+        """
+        if result.is_cost_report:  # no chat shows it
+            self._record_cost(channel, result)
+            return result
         route = self._find_route(channel)
         is_imitated = push_line.has_imitation(result.reply + b"\n" + result.work)
-        findings: dict[str, Finding] = {}
-        news = ""
+        statuses: dict[str, Status] = {}
+        needs_line = is_imitated or (_ends_with_text(result) and not is_from_corral)
+        line = push_texts.Line()
         if entries := _claim_entries(channel, turn):
-            findings = await self._ask(route, _list_questions(entries))
-            news = push_texts.describe_entries(entries, findings)
+            branches = push_texts.list_branches(entries)[: push_texts.BRANCHES_SHOWN_MAX]
+            statuses = await self._ask(route, branches)
+            line = push_texts.describe_entries(entries, statuses)
             if result.failure.safe_stop_ms:  # an outage's later notices are shown only then
                 result = add_facts(result, made_progress=True)
-        elif route and (is_imitated or _ends_with_agents_text(result)):
-            questions = dict.fromkeys(self._lookups.list_current(route), ())
-            findings = await self._ask(route, questions)
-            news = push_texts.describe_standing(findings)
-        self.on_message(channel, result, entries, findings)
-        if not news:
+        elif route and needs_line:
+            statuses = await self._ask(route, self._lookups.list_current(route))
+            line = push_texts.describe_standing(statuses)
+        self.on_message(channel, result, entries, statuses)
+        cost = self._record_cost(channel, result)
+        result = issue_results.add_pull(channel, result, statuses)
+        if line.is_empty:
             return result
+        if cost is not None and result.failure.kind != Kind.TASK_CAP:  # whose notice has it
+            estimate = format_estimate(cost.amount, has_unpriced=cost.has_unpriced)
+            line = line.add_closing(f"Task cost: {estimate}.")
         if is_imitated:
-            news = f"{news} {push_line.IMITATED}"
-        return _append_line(result, f"{push_line.LABEL} {news}")
+            line = line.add_closing(push_line.IMITATED)
+        return _append_line(result, line.format())
+
+    def _record_cost(self, channel: Channel, result: RunResult) -> TaskCost | None:
+        """Pass on and return the total of the result's task, unless it is in another currency."""
+        currency = channel.read_record(records.USAGE).get("currency", "USD")
+        if result.task_cost is None or currency != "USD":
+            return None
+        self.on_cost(channel, result.task_cost)
+        return result.task_cost
 
     def release_claim(self, channel: Channel, turn: str) -> None:
-        """Leave the entries to the next message, because this one may not be shown."""
+        """Let the next message report this turn's pushes, because this one may not be shown."""
         claims = _read_claims(channel)
         if claims.pop(turn, None):
             _store_claims(channel, claims)
 
     def _find_route(self, channel: Channel) -> ForgeRoute | None:
+        """Return the conversation's repository, token and branch, or None without a forge."""
         project = str(channel.read_record(records.PROJECT).get("name"))
         if project not in self._plan.forges:
             return None
         branch = read_lineage(channel).read_holding(project).branch
         return conversations.build_route(self._plan.forges[project], self._agent, channel, branch)
 
-    async def _ask(
-        self, route: ForgeRoute | None, questions: Mapping[str, Sequence[str]]
-    ) -> dict[str, Finding]:
-        return await self._lookups.ask(route, questions, wants_checks=True) if route else {}
+    async def _ask(self, route: ForgeRoute | None, branches: Sequence[str]) -> dict[str, Status]:
+        """Ask the forge for the branches' status and checks. Without a route, return nothing."""
+        if route is None:
+            return {}
+        return await self._lookups.ask(route, branches, wants_checks=True)
 
 
-def _ends_with_agents_text(result: RunResult) -> bool:
-    """Whether a message is posted whose last line the agent could choose."""
+def _ends_with_text(result: RunResult) -> bool:
+    """Whether the chat will get a message that ends with the result's reply."""
     if result.outcome not in (RunOutcome.COMPLETED, RunOutcome.FAILED):
         return False
     text = result.reply.decode(errors="replace").strip()
     return bool(text) and not is_quiet_word(text)
 
 
-def _list_questions(entries: Sequence[journal.Entry]) -> dict[str, list[str]]:
-    """Return the branches that a line shows, each with the commits that its pushes replaced."""
-    branches = push_texts.list_branches(entries)[: push_texts.BRANCHES_SHOWN_MAX]
-    questions: dict[str, list[str]] = {branch: [] for branch in branches}
-    for entry in entries:
-        if entry.step is journal.Step.REPLACING and entry.branch in questions:
-            questions[entry.branch].append(entry.commit)
-    return questions
-
-
 def _append_line(result: RunResult, line: str) -> RunResult:
+    """Put the line at the end of a reply, or among the facts of a notice."""
     text = close_fence(result.reply.decode(errors="replace").rstrip())
     if result.outcome not in REPLY_OUTCOMES:
         return add_facts(replace(result, reply=text.encode()), pushes=line)
@@ -120,8 +147,9 @@ def _append_line(result: RunResult, line: str) -> RunResult:
 
 
 def _claim_entries(channel: Channel, turn: str) -> list[journal.Entry]:
+    """Return the logged pushes that this turn's message reports, and store that it does."""
     claims = _read_claims(channel)
-    claimed = _find_end(claims)
+    claimed = _find_claimed_end(claims)
     start, end = claims.get(turn, (claimed, claimed))
     path = channel.locate_record(records.FORGE_JOURNAL)
     if end < claimed:  # a later message has the rest
@@ -133,11 +161,13 @@ def _claim_entries(channel: Channel, turn: str) -> list[journal.Entry]:
     return entries
 
 
-def _find_end(claims: records.Claims) -> int:
+def _find_claimed_end(claims: records.Claims) -> int:
+    """Return the byte offset in the push log up to which messages have reported it."""
     return max((end for _, end in claims.values()), default=0)
 
 
 def _read_claims(channel: Channel) -> records.Claims:
+    """Return, for each recent turn, the byte range of the push log that its message reports."""
     claims = {}
     for turn, offsets in channel.read_record(records.FORGE_CLAIMS).items():
         match offsets:
@@ -147,6 +177,7 @@ def _read_claims(channel: Channel) -> records.Claims:
 
 
 def _store_claims(channel: Channel, claims: records.Claims) -> None:
+    """Store which part of the push log each recent turn reports. A failed write is ignored."""
     newest = dict(list(claims.items())[-CLAIMS_MAX:])
     with contextlib.suppress(OSError):  # on a full disk, the line is repeated
         channel.write_record(records.FORGE_CLAIMS, newest, flush=True)

@@ -1,9 +1,11 @@
-"""Word what the journal and the server say about a conversation's branches. No I/O."""
+"""The sentences of the line that tells a chat about its agent's pushes. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
+from corral.core.text import join_paragraphs, printable
+from corral.core.wire.push_line import LABEL
 from corral.runner.forge.journal import Entry, Step
 from corral.runner.forge.status import Status
 from corral.runner.forge.status_texts import describe_status
@@ -14,57 +16,87 @@ URL_MAX_CHARS: Final = 400
 _PUSH_STEPS: Final = (Step.PUSHING, Step.PUSHED, Step.PUSH_FAILED, Step.PUSH_REFUSED)
 
 
-class Finding(NamedTuple):
-    """What the server has for one branch. The status has no commit if there is no such branch."""
+class Line(NamedTuple):
+    """What Corral says at the end of a message. Several branches make it a list.
 
-    status: Status
-    dropped: str = ""  # somebody else's commit, which the branch has lost through a push
+    It has one label, and all that follows the label is Corral's. With a label for each branch, an
+    agent could end its text with a look-alike, which would pass for the first of them.
+    """
+
+    opening: str = ""
+    branches: tuple[str, ...] = ()  # the sentences about each
+    closing: tuple[str, ...] = ()  # sentences about no particular branch
 
     @property
-    def has_ended(self) -> bool:
-        pull = self.status.pull
-        return not self.status.commit or (pull is not None and pull.state == "merged")
+    def is_empty(self) -> bool:
+        return not (self.opening or self.branches or self.closing)
+
+    def add_closing(self, sentence: str) -> "Line":
+        """Return the line with a further sentence at its end."""
+        return self._replace(closing=(*self.closing, sentence))
+
+    def format(self) -> str:
+        """Return the Markdown, with the label."""
+        heading = f"{LABEL} {self.opening}".rstrip()
+        if len(self.branches) <= 1:
+            return " ".join([heading, *self.branches, *self.closing])
+        items = [f"- {branch}" for branch in self.branches]
+        return join_paragraphs("\n".join([heading, *items]), " ".join(self.closing))
 
 
 def list_branches(entries: Sequence[Entry]) -> list[str]:
-    """Return those that the server may have heard of, the latest first."""
+    """Return the branches that these logged pushes may have changed, the latest first."""
     sent = [entry for entry in entries if entry.branch and entry.step is not Step.PUSH_REFUSED]
     return list(dict.fromkeys(entry.branch for entry in reversed(sent)))
 
 
-def describe_entries(entries: Sequence[Entry], findings: Mapping[str, Finding]) -> str:
-    """Return one line. A branch has no finding if the server could not be asked."""
-    sentences = []
+def describe_entries(entries: Sequence[Entry], statuses: Mapping[str, Status]) -> Line:
+    """Return the line that tells the chat of each logged branch's push and pull request.
+
+    A branch has no status if the server could not be asked about it.
+    """
+    opening = ""
     pushes = [entry for entry in entries if entry.step in _PUSH_STEPS]
     if pushes and pushes[-1].step is Step.PUSH_REFUSED:
-        sentences.append("The last push was refused.")
+        opening = "The last push was refused."
     elif pushes and not pushes[-1].branch:
-        sentences.append("The last push failed.")
+        opening = "The last push failed."
     branches = list_branches(entries)
+    items = []
     for branch in branches[:BRANCHES_SHOWN_MAX]:
         own = [entry for entry in entries if entry.branch == branch]
-        push = next((entry for entry in reversed(own) if entry.step in _PUSH_STEPS), None)
-        finding = findings.get(branch)
-        status = finding.status if finding else None
-        sentences.append(_describe_branch(format_branch(branch), push, status))
-        sentences += _list_losses(own, finding)
-        sentences.append(_describe_pull(push, status) if status else _recall_pull(own))
+        items.append(_describe_changes(branch, own, statuses.get(branch)))
+    line = Line(opening, tuple(items))
     if hidden := branches[BRANCHES_SHOWN_MAX:]:
-        sentences.append(f"Further branches: {len(hidden)}.")
-    return " ".join(sentences)
+        return line.add_closing(f"Further branches: {len(hidden)}.")
+    return line
 
 
-def describe_standing(findings: Mapping[str, Finding]) -> str:
-    """Return the line of a message without a push, which has each open pull request's status."""
-    sentences = ["No new push."]
-    for branch, finding in findings.items():
-        if finding.status.is_open:
-            sentences.append(_describe_branch(format_branch(branch), None, finding.status))
-            sentences.append(_describe_pull(None, finding.status))
+def describe_standing(statuses: Mapping[str, Status]) -> Line:
+    """Return the line with each open pull request's status, for a message without a new push."""
+    items = [
+        _describe_changes(branch, [], status)
+        for branch, status in statuses.items()
+        if status.is_open
+    ]
+    return Line("No new push.", tuple(items))
+
+
+def _describe_changes(branch: str, entries: Sequence[Entry], status: Status | None) -> str:
+    """Describe one branch and its pull request. `entries` are those of this branch."""
+    push = next((entry for entry in reversed(entries) if entry.step in _PUSH_STEPS), None)
+    sentences = [_describe_branch(format_branch(branch), push, status)]
+    if any(entry.step is Step.RETITLED for entry in entries):
+        sentences.append("The pull request's title was replaced.")
+    if status:
+        sentences.append(_describe_pull(push, status))
+    else:
+        sentences.append(_describe_recorded_pull(entries))
     return " ".join(sentences)
 
 
 def _describe_branch(name: str, push: Entry | None, status: Status | None) -> str:
+    """Say what became of a branch's latest push, and what the server has there now."""
     state = ""
     if status and status.commit:
         state = f"The server has {name} at `{status.commit[:7]}`."
@@ -72,9 +104,10 @@ def _describe_branch(name: str, push: Entry | None, status: Status | None) -> st
         state = f"The server has no branch {name}."
     if push is None:
         return state or f"No push of {name}."
-    commit = push.commit if push.commit.strip("0") else ""
+    commit = push.commit if push.commit.strip("0") else ""  # none for a deletion
     # After a cut, git sends a push again, and that fails if the first one has arrived.
-    if push.step is Step.PUSHED or (status and status.commit == commit):
+    is_on_server = status is not None and status.commit == commit
+    if push.step is Step.PUSHED or is_on_server:
         return f"Pushed {name} at `{commit[:7]}`." if commit else f"Deleted {name}."
     if push.step is not Step.PUSHING:
         return f"The last push failed. {state}" if state else f"The last push of {name} failed."
@@ -84,6 +117,7 @@ def _describe_branch(name: str, push: Entry | None, status: Status | None) -> st
 
 
 def _describe_pull(push: Entry | None, status: Status) -> str:
+    """Describe a branch's pull request, and say if the push came too late for it."""
     pull = status.pull
     if pull is None:
         return "It has no pull request."
@@ -96,28 +130,25 @@ def _describe_pull(push: Entry | None, status: Status) -> str:
     return f"Its pull request is {pull.state}: {link}"
 
 
-def _list_losses(entries: Sequence[Entry], finding: Finding | None) -> list[str]:
-    sentences = []
-    if finding and finding.dropped:
-        commit = finding.dropped[:7]
-        sentences.append(f"That dropped or rewrote somebody else's commit `{commit}`.")
-    if any(entry.step is Step.RETITLED for entry in entries):
-        sentences.append("The pull request's title was replaced.")
-    return sentences
-
-
-def _recall_pull(entries: Sequence[Entry]) -> str:
+def _describe_recorded_pull(entries: Sequence[Entry]) -> str:
+    """Describe a pull request from the push log alone, because the server could not be asked."""
     if url := next((entry.url for entry in reversed(entries) if entry.url), ""):
         return f"The server could not be asked. Pull request: {format_link(url)}"
     return "The server could not be asked, so its pull request is unknown."
 
 
 def format_branch(branch: str) -> str:
-    """The agent chooses the end of the name, which as code becomes neither a link nor markup."""
+    """Return a branch's name as Markdown code of limited length.
+
+    The agent chooses the end of the name, which as code can become neither a link nor markup.
+    Git allows Unicode's line separators in a name, so those are escaped.
+    """
+    branch = printable(branch)
     if len(branch) > NAME_MAX_CHARS:
         branch = f"{branch[:NAME_MAX_CHARS]}…"
     return "`" + branch.replace("`", "'") + "`"
 
 
 def format_link(url: str) -> str:
+    """Return a URL from the forge, cut and quoted so that it cannot act as markup."""
     return quote(url, safe=":/%[]", errors="replace")[:URL_MAX_CHARS]

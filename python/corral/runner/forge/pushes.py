@@ -24,22 +24,42 @@ _CAPABILITY: Final = re.compile(
     r"|(agent|object-format|session-id)=[!-~]+"
 )
 
+Reader = Callable[[int], Awaitable[bytes]]  # reads that many bytes, or fewer at the request's end
+
 
 @dataclass
 class Push:
-    """The start of a request to git-receive-pack. `head` has all bytes that were read of it."""
+    """A push that is being read: the commands of a request to git-receive-pack.
 
-    head: bytearray = field(default_factory=bytearray)
-    commits: dict[str, str] = field(default_factory=dict)  # by ref
-    replaced: dict[str, str] = field(default_factory=dict)  # those that the refs have now, if any
+    `received` has all bytes that were read so far, so that the request can be forwarded unchanged.
+    """
+
+    received: bytearray = field(default_factory=bytearray)
+    pack_start: int = 0  # an offset in `received`
+    commits: dict[str, str] = field(default_factory=dict)  # each ref's new one; zeros delete it
+    replaced: dict[str, str] = field(default_factory=dict)  # each existing ref's old commit
     capabilities: list[str] = field(default_factory=list)
     is_parsed: bool = True
 
     @property
+    def is_probe(self) -> bool:
+        """Whether this is the empty request with which git tries its login before a large push."""
+        return self.is_parsed and self.received == FLUSH
+
+    @property
     def has_bands(self) -> bool:
+        """Whether git expects the report wrapped in side-band packets."""
         return "side-band-64k" in self.capabilities
 
+    async def read_pack(self, read: Reader, max_bytes: int) -> bytes:
+        """Return the start of the pack, and read as much of it as is still missing."""
+        end = self.pack_start + max_bytes
+        if len(self.received) < end:
+            self.received += await read(end - len(self.received))
+        return bytes(self.received[self.pack_start : end])
+
     def add_line(self, line: str) -> None:
+        """Parse one command. One that is malformed, or repeats a ref, clears `is_parsed`."""
         if _SHALLOW.fullmatch(line):
             return
         text, has_capabilities, capabilities = line.partition("\0")
@@ -56,31 +76,40 @@ class Push:
             self.replaced[ref] = old
 
 
-async def read_push(read: Callable[[int], Awaitable[bytes]]) -> Push:
-    """Read up to the pack's signature. `read` returns fewer bytes only at the end."""
+async def read_push(read: Reader) -> Push:
+    """Read which refs a `git push` request updates, up to the first bytes of its pack.
+
+    `read` returns more bytes of the request.
+    """
     push = Push()
     try:
         while (prefix := await read(4)) != FLUSH:
             line = await read(_parse_size(prefix))
-            push.head += prefix + line
+            push.received += prefix + line
             push.add_line(line.decode(errors="surrogateescape").removesuffix("\n"))
-            if len(push.head) > COMMANDS_MAX_BYTES:
+            if len(push.received) > COMMANDS_MAX_BYTES:
                 push.is_parsed = False
                 break
     except ValueError:
         push.is_parsed = False
     signature = await read(4)
-    push.head += FLUSH + signature
+    push.pack_start = len(push.received) + len(FLUSH)
+    push.received += FLUSH + signature
     if signature not in (b"PACK", b""):
         push.is_parsed = False
     return push
 
 
 def find_objection(stems: Sequence[str], push: Push) -> str:
-    """Return why the whole push is refused, or nothing. The first stem is the conversation's."""
+    """Return why a conversation may not make this push, or nothing if it may.
+
+    `stems` are the branches `corral/ID` that it may push, each also with a suffix. The first is the
+    conversation's own.
+    """
     if "push-options" in push.capabilities:  # with which GitLab can merge
         return "push options are not allowed"
-    if not (push.is_parsed and push.commits and all(map(_CAPABILITY.fullmatch, push.capabilities))):
+    has_known_capabilities = all(map(_CAPABILITY.fullmatch, push.capabilities))
+    if not (push.is_parsed and push.commits and has_known_capabilities):
         return UNPARSED
     for ref in push.commits:
         if not (ref.startswith(HEADS) and owns_branch(stems, ref.removeprefix(HEADS))):
@@ -91,7 +120,10 @@ def find_objection(stems: Sequence[str], push: Push) -> str:
 
 
 def format_refusal(push: Push, reason: str) -> bytes:
-    """Return a report that rejects each ref. Git would hide the body of an HTTP error."""
+    """Return the response in git's protocol that rejects each ref of a push, with the reason.
+
+    Git would hide the body of an HTTP error.
+    """
     lines = ["unpack ok", *(f"ng {ref} Corral: {reason}" for ref in push.commits)]
     packets = [_frame(f"{line}\n".encode(errors="surrogateescape")) for line in lines]
     if push.has_bands:
@@ -100,11 +132,11 @@ def format_refusal(push: Push, reason: str) -> bytes:
 
 
 def parse_report(push: Push, response: bytes) -> dict[str, bool]:
-    """Return whether the server has accepted each ref that its report names."""
-    if push.has_bands:  # the others have the output of its hooks
-        response = b"".join(data[1:] for data in _split(response) if data.startswith(b"\1"))
+    """Return whether the server has accepted each ref that its response to a push names."""
+    if push.has_bands:  # band 1 has the report, and the others the output of the server's hooks
+        response = b"".join(data[1:] for data in _split_packets(response) if data.startswith(b"\1"))
     accepted = {}
-    for line in _split(response):
+    for line in _split_packets(response):
         match line.decode(errors="replace").removesuffix("\n").split(" "):
             case ["ok" | "ng" as verdict, ref, *_] if ref in push.commits:
                 accepted[ref] = verdict == "ok"
@@ -112,6 +144,10 @@ def parse_report(push: Push, response: bytes) -> dict[str, bool]:
 
 
 def _explain_rights(stems: Sequence[str], ref: str) -> str:
+    """Return the error for a push to a forbidden ref, which names the branches that are allowed.
+
+    `stems` are the branch prefixes `corral/ID` that the conversation may push, its own first.
+    """
     own = stems[0]
     reason = f"this conversation may push only the branches {own} and {own}-*"
     if set(stems) != {own}:
@@ -124,18 +160,19 @@ def _explain_rights(stems: Sequence[str], ref: str) -> str:
 
 
 def _parse_size(prefix: bytes) -> int:
-    """Return the size of a packet's data. Raises `ValueError` if it has none."""
+    """Return the size of a git packet's data, from its prefix. Raises `ValueError` if none."""
     if not re.fullmatch(b"[0-9a-f]{4}", prefix) or int(prefix, 16) <= len(prefix):
         raise ValueError(UNPARSED)
     return int(prefix, 16) - len(prefix)
 
 
 def _frame(data: bytes) -> bytes:
+    """Return the data as one packet of git's protocol, which starts with its length."""
     return b"%04x" % (len(data) + 4) + data
 
 
-def _split(packets: bytes) -> Iterator[bytes]:
-    """Yield the data of each whole packet before the first flush."""
+def _split_packets(packets: bytes) -> Iterator[bytes]:
+    """Yield the data of each whole packet of git's protocol, up to the first flush packet."""
     start = 4
     with contextlib.suppress(ValueError):
         while (end := start + _parse_size(packets[start - 4 : start])) <= len(packets):

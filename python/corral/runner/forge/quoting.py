@@ -18,20 +18,23 @@ _COLOUR: Final = re.compile(r"\x1b\[[\d;]*[mK]")
 
 
 class Passage(NamedTuple):
-    """A text under Corral's `heading` and a quoted `label`. `key` names it to the caller."""
+    """One quoted text, such as a comment, ready to be placed on a page."""
 
-    heading: str
-    label: str = ""
-    lines: Sequence[str] = ()
-    key: str = ""
+    heading: str  # Corral's own words
+    label: str = ""  # quoted: the author, time and place
+    lines: Sequence[str] = ()  # quoted: the text
+    key: str = ""  # an id, by which the caller learns on which page the passage ends
 
 
 class Page(NamedTuple):
+    """One page of a command's output, and the keys of the passages that end on it."""
+
     lines: list[str]
-    keys: list[str]  # of the passages that end here
+    keys: list[str]
 
 
 def redact(route: ForgeRoute, text: str) -> str:
+    """Return the text with the route's token and other secrets removed."""
     text = storable(text)
     for secret in filter(None, (route["token"], *route["secrets"])):
         text = text.replace(secret, "[redacted]")
@@ -39,11 +42,15 @@ def redact(route: ForgeRoute, text: str) -> str:
 
 
 def quote_label(route: ForgeRoute, text: str) -> str:
+    """Return somebody's text as one short line that starts with `|`, without secrets."""
     return "| " + printable(redact(route, text).strip()[:LABEL_MAX_CHARS])[:LABEL_MAX_CHARS]
 
 
 def quote_lines(route: ForgeRoute, text: str) -> list[str]:
-    """Indent the text, so that it cannot imitate another author's label."""
+    """Return somebody's text as lines that start with `|`, without secrets or colour codes.
+
+    They are indented, so that they cannot imitate another author's label.
+    """
     quoted = []
     for line in redact(route, _COLOUR.sub("", text)).rstrip().splitlines():
         quoted += [f"|   {part}" for part in _wrap_line(printable(line.expandtabs(4)))]
@@ -51,7 +58,10 @@ def quote_lines(route: ForgeRoute, text: str) -> list[str]:
 
 
 def divide_pages(passages: Iterable[Passage]) -> list[Page]:
-    """Return at least one page. A passage that continues on the next one repeats its label."""
+    """Divide the passages into pages of limited size. There is always at least one.
+
+    A passage that continues on the next page repeats its heading and label there.
+    """
     pages = [Page([], [])]
     size = 0
     for passage in passages:
@@ -70,5 +80,6 @@ def divide_pages(passages: Iterable[Passage]) -> list[Page]:
 
 
 def _wrap_line(line: str) -> Iterator[str]:
+    """Yield the line in pieces of limited length. An empty line gives one empty piece."""
     for start in range(0, len(line) or 1, LINE_MAX_CHARS):
         yield line[start : start + LINE_MAX_CHARS]

@@ -7,11 +7,11 @@ from urllib.parse import unquote, urlsplit
 from corral.core.errors import UsageError
 from corral.runner.forge.routes import ForgeRoute
 
-Kind = Literal["issue", "pull"]
+ReferenceKind = Literal["issue", "pull"]
 
 _NUMBER: Final = re.compile(r"([#!]?)([1-9][0-9]{0,8})")
 _PAGE: Final = re.compile(r"(?:-/)?(\w+)/([1-9][0-9]{0,8})(?:/.*)?")
-_KINDS: Final[dict[str, Kind]] = {
+_KINDS: Final[dict[str, ReferenceKind]] = {
     "issues": "issue",
     "work_items": "issue",
     "pull": "pull",
@@ -21,18 +21,24 @@ _KINDS: Final[dict[str, Kind]] = {
 
 
 class Reference(NamedTuple):
-    kind: Kind
+    """An issue or pull request of the project's repository, by its number."""
+
+    kind: ReferenceKind
     number: int
 
 
-def parse_reference(route: ForgeRoute, text: str, kind: Kind) -> Reference:
-    """`kind` applies to a bare number. Raises `UsageError`."""
+def parse_reference(route: ForgeRoute, text: str, kind: ReferenceKind) -> Reference:
+    """Parse `7`, `#7`, `!7` or a link into this repository. Raises `UsageError` for anything else.
+
+    `kind` applies where the text does not say which it is.
+    """
     if number := _NUMBER.fullmatch(text.strip()):
         return Reference("pull" if number[1] == "!" else kind, int(number[2]))
     root = _normalise_link(f"{route['url']}/{route['repository']}/")
     link = _normalise_link(text.strip())
     page = _PAGE.fullmatch(link.removeprefix(root))
-    if not (link.startswith(root) and page and page[1] in _KINDS):
+    is_in_repository = link.startswith(root)
+    if not is_in_repository or page is None or page[1] not in _KINDS:
         raise UsageError(
             "that is no number, and no link to an issue or pull request of this project",
             hint=f"only those of {route['url']}/{route['repository']} can be read",
@@ -41,7 +47,7 @@ def parse_reference(route: ForgeRoute, text: str, kind: Kind) -> Reference:
 
 
 def _normalise_link(link: str) -> str:
-    """Return the host and path, as forges compare them."""
+    """Return a link's host and path in lower case and without `www.`, for comparison."""
     try:
         parts = urlsplit(link if "://" in link else f"//{link}")
     except ValueError:

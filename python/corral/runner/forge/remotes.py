@@ -31,7 +31,11 @@ _ROOT: Final = re.compile(rf"https?://[^/@?#\s]+(/{_SEGMENT})*", re.ASCII)
 def plan_forge(
     project: Mapping[str, Any], remote: str, server: Host, project_name: str = "NAME"
 ) -> ForgePlan:
-    """`server` is that of the URL `remote`, after any SSH alias. Raises `ConfigError`."""
+    """Work out a project's kind of forge, web address and repository from its git remote.
+
+    The project's `forge` and `forge_url` settings take precedence. `server` is the host of the URL
+    `remote`, after any SSH alias. Raises `ConfigError`, which names the setting to add or correct.
+    """
     is_http = parse_url(remote) is not None
     url = project.get("forge_url", "").rstrip("/") or _derive_origin(remote, server)
     host = parse_url(url)
@@ -68,7 +72,10 @@ def plan_forge(
 
 
 def describe_fork(repository: str, upstream: Upstream) -> str:
-    """Return the warning of the start, the doctor and the rehearsal."""
+    """Return the warning that a project's token is for a fork, and cannot open pull requests.
+
+    The start, the doctor and the rehearsal all show it.
+    """
     return (
         f"the base follows {upstream.remote}/{upstream.branch} in {upstream.repository}, and the "
         f"token is for the fork {repository}, so you must open each pull request by hand"
@@ -76,14 +83,17 @@ def describe_fork(repository: str, upstream: Upstream) -> str:
 
 
 def is_web_root(url: str) -> bool:
+    """Whether the URL can be a forge's web address: HTTP or HTTPS, with no login or query."""
     return _ROOT.fullmatch(url) is not None
 
 
 def name_web_host(server: Host) -> str:
+    """Return the web host of a git server, such as `github.com` for `ssh.github.com`."""
     return _WEB_HOSTS.get(server.name, server.name)
 
 
 def _derive_origin(remote: str, server: Host) -> str:
+    """Return the forge's likely web address, without a path. An SSH remote gives HTTPS."""
     name = name_web_host(server)
     if parse_url(remote) is None:
         return f"https://{Host(name)}"

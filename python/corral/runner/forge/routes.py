@@ -1,4 +1,7 @@
-"""A conversation's way to its project's repository, and the branches that it may push there."""
+"""Helpers for a `ForgeRoute`: which branches it may push, and how its token is sent and hidden.
+
+A route is a conversation's access to its project's repository.
+"""
 
 import base64
 import re
@@ -14,34 +17,55 @@ _INVALID_IN_BRANCH: Final = re.compile(r"[ ~^:?*\[\\]|\.\.|@\{|/[./]|[./]\Z")
 
 
 def is_branch_name(name: str) -> bool:
-    """Whether this is a valid name, without `refs/heads/`."""
+    """Whether this is a valid name for a branch, given without `refs/heads/`."""
     if not 0 < len(name) <= BRANCH_MAX_CHARS:
         return False
     return name.isprintable() and not _INVALID_IN_BRANCH.search(name)
 
 
 def find_stem(branch: str) -> str:
-    """Return `corral/ID` for that branch and for `corral/ID-…`."""
+    """Return a branch's *stem*, which is `corral/ID` for that branch and for `corral/ID-…`.
+
+    Each conversation has one stem, and the right to push is granted by stem.
+    """
     return branch.partition("-")[0]
 
 
 def owns_branch(stems: Collection[str], name: str) -> bool:
+    """Whether the name is a valid branch that may be pushed, by its prefix `corral/ID`.
+
+    `stems` are the allowed prefixes.
+    """
     return is_branch_name(name) and find_stem(name) in filter(None, stems)
 
 
+def is_unattended(route: ForgeRoute) -> bool:
+    """Whether the forge has started this conversation: for follow-up turns, or by a label.
+
+    It reads only writers' text, and only adds commits to one branch.
+    """
+    return "follow_up" in route or route.get("is_by_label", False)
+
+
 def is_followed_up(route: ForgeRoute, number: int) -> bool:
-    """Whether the conversation serves this pull request's follow-up turns."""
+    """Whether this is the conversation in which the agent fixes this pull request unasked."""
     return "follow_up" in route and route["follow_up"]["number"] == number
 
 
 def format_git_authorization(route: ForgeRoute) -> str:
-    """Return the header's value. For git, GitHub and GitLab accept only Basic authentication."""
+    """Return the `Authorization` header that carries the token in git's requests to the forge.
+
+    For git, GitHub and GitLab accept only Basic authentication.
+    """
     user = "x-access-token" if route["kind"] == "github" else "oauth2"
     return "Basic " + base64.b64encode(f"{user}:{route['token']}".encode()).decode()
 
 
 def list_token_forms(route: ForgeRoute) -> list[bytes]:
-    """Return the token, and what it becomes at each of the three offsets in a base64 text."""
+    """Return the byte strings that would reveal the token: itself, and its base64 encodings.
+
+    There are three of those, because it can start at any of three offsets in an encoded text.
+    """
     token = route["token"].encode()
     forms = [token]
     for offset in range(3):
@@ -51,7 +75,7 @@ def list_token_forms(route: ForgeRoute) -> list[bytes]:
 
 
 def hide_token(route: ForgeRoute, data: bytes) -> bytes:
-    """Overwrite the token in a server's response. The length stays, as git's framing needs."""
+    """Replace the token in the data with asterisks. The length stays, as git's framing needs."""
     for form in list_token_forms(route):
         data = data.replace(form, b"*" * len(form))
     return data

@@ -1,16 +1,21 @@
-"""Keep a pull request out of a fork that its base does not follow, and off a merged branch."""
+"""Check the base of a pull request: it may be in another repository, or have been merged."""
 
 from urllib.parse import quote, urlencode
 
 from corral.core.errors import UsageError
+from corral.core.text import printable
 from corral.runner.forge.api.base import Forge
 from corral.runner.protocol.forge_route import ForgeRoute, Upstream, find_upstream
+from corral.runner.protocol.names import is_corrals_branch
 
 
-async def settle_target(forge: Forge, branch: str) -> None:
-    """Clear the route's base if that was merged since the clone was made.
+async def resolve_base(forge: Forge, branch: str) -> str:
+    """Check the base branch of a new pull request, and return a remark for the agent, or "".
 
-    Raises `UsageError` if the pull request belongs in another repository, and `ForgeError`.
+    If Corral created that branch and it has been merged, the route's base is cleared, so that
+    the default applies. Any other base stays, because a long-lived branch is merged at each
+    release, but gets a remark if it looks merged. Raises `UsageError` if the pull request
+    belongs in another repository, and `ForgeError`.
     """
     route = forge.route
     if upstream := find_upstream(route, route["base"]):
@@ -20,12 +25,20 @@ async def settle_target(forge: Forge, branch: str) -> None:
             hint=f"push {branch}, and give the user this link to open the pull request by hand: "
             f"{format_opening_link(route, upstream, branch)}",
         )
-    if route.get("is_base_derived") and await _is_merged(forge, route["base"]):
+    base = route["base"]
+    if not (route.get("is_base_derived") and await _is_merged(forge, base)):
+        return ""
+    if is_corrals_branch(base):
         route["base"] = ""
+        return ""
+    return (
+        f"Its base {printable(base)} looks merged. Unless the user knows that, tell them. "
+        "To choose another, repeat this command with --base BRANCH."
+    )
 
 
 def format_opening_link(route: ForgeRoute, upstream: Upstream, branch: str) -> str:
-    """Return the forge's form for a pull request from the fork's branch."""
+    """Return the URL of the forge's form that opens a pull request from the fork's branch."""
     if route["kind"] == "gitlab":  # the form is the fork's, and proposes the parent as the target
         fields = {
             "merge_request[source_branch]": branch,
@@ -38,7 +51,7 @@ def format_opening_link(route: ForgeRoute, upstream: Upstream, branch: str) -> s
 
 
 async def _is_merged(forge: Forge, base: str) -> bool:
-    """A branch that has got commits since its merge is still in use."""
+    """Whether the branch `base` has been merged, and has got no commits since."""
     if not base or base == (await forge.read_repository())["default_branch"]:
         return False
     pull = await forge.find_pull(base)

@@ -1,4 +1,4 @@
-"""Take the projects' tokens out of an agent's variables."""
+"""Read the projects' forge tokens from an agent's environment, and keep them from the agent."""
 
 import re
 from collections.abc import Mapping
@@ -8,13 +8,16 @@ from corral.runner.protocol.forge_route import ForgeRoute
 
 
 def read_token(forge: ForgePlan, variables: Mapping[str, str]) -> str:
-    """Return nothing for a value that cannot be a token."""
+    """Return a project's token from the variables, or "" if it is unset or cannot be a token."""
     token = variables.get(forge.variable, "").strip()
     return token if re.fullmatch("[!-~]{8,}", token) else ""
 
 
 def remove_tokens(forges: Mapping[str, ForgePlan], variables: Mapping[str, str]) -> dict[str, str]:
-    """Also remove each variable that has a copy under another name."""
+    """Return the variables without the projects' tokens, for the agent's environment.
+
+    A variable of another name that contains a token is removed too.
+    """
     names = [forge.variable for forge in forges.values()]
     tokens = [token for forge in forges.values() if (token := read_token(forge, variables))]
     return {
@@ -27,7 +30,10 @@ def remove_tokens(forges: Mapping[str, ForgePlan], variables: Mapping[str, str])
 def build_routes(
     forges: Mapping[str, ForgePlan], variables: Mapping[str, str]
 ) -> dict[str, ForgeRoute]:
-    """Return each project's route for fetching."""
+    """Return each project's repository and token, except where its settings have a problem.
+
+    These routes have no branch, so they can only fetch. `conversations.build_route` adds one.
+    """
     return {
         project: ForgeRoute(
             kind=forge.kind,

@@ -1,4 +1,7 @@
-"""Remove from Markdown what a forge's web page does not show. No I/O."""
+"""Remove from Markdown what a forge's web page does not show. No I/O.
+
+Hidden text could give the agent instructions that no person has seen.
+"""
 
 import re
 from bisect import bisect_left
@@ -48,7 +51,10 @@ _FENCE_INFO: Final = re.compile(r"[^`~]*+[`~]++[ \t]*+\S*+")
 
 
 class _Part(NamedTuple):
-    """A piece of the source. One with a `label` is shown only if the text refers to it."""
+    """A piece of the Markdown source: a block, a link definition or a footnote.
+
+    The last two have a `label`, and are shown only if the text refers to it.
+    """
 
     kind: str
     text: str
@@ -56,7 +62,11 @@ class _Part(NamedTuple):
 
 
 def remove_hidden(markdown: str) -> str:
-    """Keep the visible text, all code, and links' targets."""
+    """Return the Markdown without what its rendered page hides, such as HTML comments.
+
+    Invisible characters, links' titles and images' alternative texts go too. All code and the
+    targets of links stay.
+    """
     parts = _split_parts(markdown)
     labels = {part.label for part in parts if part.label}
     shown = []
@@ -79,6 +89,7 @@ def remove_hidden(markdown: str) -> str:
 
 
 def _trim_shaping(run: re.Match[str]) -> str:
+    """Cut a run of Unicode joiners and variation selectors to what has a visible effect."""
     before = run.string[run.start() - 1 : run.start()]
     if before.isascii() and not run.string.startswith("\u20e3", run.end()):  # a keycap
         return ""
@@ -86,6 +97,7 @@ def _trim_shaping(run: re.Match[str]) -> str:
 
 
 def _split_parts(markdown: str) -> list[_Part]:
+    """Split Markdown into its blocks and definitions. A fence keeps only its language's name."""
     parts = []
     for block in split_blocks(markdown):
         text = "".join(block.lines)
@@ -99,7 +111,10 @@ def _split_parts(markdown: str) -> list[_Part]:
 
 
 def _split_definitions(text: str) -> list[_Part]:
-    """Link definitions start a paragraph. A footnote's can start any line."""
+    """Split a paragraph into its link definitions, its text and its footnotes.
+
+    Link definitions can only start a paragraph, but a footnote can start on any line.
+    """
     parts = []
     start = 0
     while not _FOOTNOTE.match(text, start) and (found := _DEFINITION.match(text, start)):
@@ -117,11 +132,16 @@ def _split_definitions(text: str) -> list[_Part]:
 
 
 def _fold_label(label: str) -> str:
+    """Return a link's label as Markdown compares it, ignoring case and spacing."""
     return " ".join(label.casefold().split())
 
 
 class _Scanner:
-    """One pass over a paragraph or an HTML block. `used` gets the labels that it refers to."""
+    """Removes the hidden markup from one paragraph or HTML block, in a single pass.
+
+    After `scan`, `used` has those of `labels` that the text refers to, and `hides_rest` says
+    whether unclosed HTML hides the rest of the document.
+    """
 
     def __init__(self, text: str, labels: set[str], *, is_html: bool) -> None:
         self.used: set[str] = set()
@@ -136,6 +156,7 @@ class _Scanner:
         self._ticks: dict[int, list[int]] = defaultdict(list)
 
     def scan(self) -> str:
+        """Return the visible part of the text."""
         pattern = _HTML_TOKEN if self._is_html else _TEXT_TOKEN
         while token := pattern.search(self._text, self._position):
             self._shown.append(self._text[self._position : token.start()])
@@ -145,6 +166,7 @@ class _Scanner:
         return "".join(self._shown) + self._text[self._position :]
 
     def _read_token(self, token: re.Match[str]) -> str:
+        """Consume the markup that starts with this token, and return what is shown of it."""
         match token.lastgroup:
             case "ticks":
                 return self._read_code(token)
@@ -159,6 +181,7 @@ class _Scanner:
         return token[0]
 
     def _read_code(self, token: re.Match[str]) -> str:
+        """Consume a code span and return it unchanged. Unmatched backticks are plain text."""
         if not self._ticks:
             for run in re.finditer("`+", self._text):
                 self._ticks[len(run[0])].append(run.start())
@@ -169,7 +192,10 @@ class _Scanner:
         return self._text[token.start() : self._position]
 
     def _read_link_end(self) -> str:
-        """Drop a link's title, and an image's alternative text."""
+        """Consume the end of a link or image, and return it without its title.
+
+        An image's alternative text is dropped too.
+        """
         index, start = self._brackets.pop()
         if inline := _LINK_END.match(self._text, self._position):
             self._position = inline.end()
@@ -191,7 +217,11 @@ class _Scanner:
         return label if label in self._labels else ""
 
     def _skip_hidden(self, token: re.Match[str]) -> str:
-        """What is never closed is plain text in a paragraph. In HTML, it hides what follows."""
+        """Consume an HTML comment or hidden element, and return what is shown in its place.
+
+        If it is never closed, it is plain text in a paragraph, but in an HTML block it hides all
+        that follows.
+        """
         if token["element"]:
             end = rf"(?i)</{token['element'].lower()}\s*+>"
         elif self._text.startswith("<!--", token.start()):

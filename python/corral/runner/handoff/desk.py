@@ -228,7 +228,8 @@ class Desk:
 
     def _record_chat(self, channel: Channel, request: PrepareRequest) -> None:
         origin = request.origin
-        if origin.one_off or channel.has_record(records.CHAT):
+        is_single_run = origin.one_off and origin.issue is None
+        if is_single_run or channel.has_record(records.CHAT):
             return
         owner = os.fsdecode(request.sender or b"")
         name = os.fsdecode(request.channel or b"")

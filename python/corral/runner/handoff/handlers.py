@@ -23,6 +23,7 @@ from corral.runner.projects.environment_script import Agent, build_wrapper
 from corral.runner.protocol.plan import TOKEN_VARIABLE, agent_environment
 from corral.runner.replies.outcome import AgentError
 from corral.runner.storage import records
+from corral.runner.storage.directories import Channel
 from corral.runner.vendors.session_files import SESSION_ID
 
 OFFERED = register("handoff.offer.stored", "an offer is stored; the chat was not told")
@@ -94,6 +95,8 @@ class DeskHandlers:
             session_id = workplace.channel.session_id() or ""
             if SESSION_ID.fullmatch(session_id):
                 where = workplace.location.project or str(workplace.directory)
+                if number := workplace.channel.read_record(records.ISSUE).get("number"):
+                    where = f"{where}, issue {number}"
                 plan, _launcher = desk.launcher.enter_home(desk.plan, workplace.channel)
                 row["root"] = str(vendor.locate_sessions(plan.environment))
                 rows.append(row | {"session_id": session_id, "where": where})
@@ -173,6 +176,10 @@ class DeskHandlers:
         workplace.channel.create()
         agent = Agent(command, environment, workplace.directory)
         wrapper = build_wrapper(plan.projects.get(workplace.location.project), agent, "terminal")
+        if chat.place and workplace.location.project in plan.forges:
+            from corral.runner.forge.conversations import mark_chat
+
+            mark_chat(workplace.channel, request)  # after a hand-off, it may have had no request
         sandbox = launcher.sandbox
         if sandbox and (grant := workplace.prepare_grant(sandbox)):
             sandbox.check()
@@ -199,7 +206,9 @@ class DeskHandlers:
             with contextlib.suppress(OSError, ValueError):
                 if chat := parse_record(ChatRecord, json.loads(path.read_bytes())):
                     used_ns = _read_change_ns(path.with_suffix(".usage")) or _read_change_ns(path)
-                    newest[chat.place or chat.session] = (used_ns, chat)
+                    is_task = Channel.of_record(path).has_record(records.ISSUE)
+                    place = "" if is_task else chat.place  # a task replaces no other conversation
+                    newest[place or chat.session] = (used_ns, chat)
         ranked = sorted(newest.values(), key=lambda pair: pair[0], reverse=True)
         return [chat for _, chat in ranked[:CHATS_MAX]]
 

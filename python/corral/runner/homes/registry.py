@@ -4,9 +4,10 @@ import copy
 import os
 import shutil
 from collections import ChainMap
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from corral.core.crashpoints import crashpoint, register
 from corral.core.shapes import as_list, as_object
@@ -15,6 +16,7 @@ from corral.runner.homes.choice import OWNER
 from corral.runner.homes.sessions import carry_session
 from corral.runner.network import apis
 from corral.runner.network.plan import LOGIN_SUFFIX
+from corral.runner.projects.rights import list_private_folders
 from corral.runner.protocol import late
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
@@ -39,11 +41,19 @@ OWNERS_LOGIN: Final = (
 class Homes:
     """`launcher` and `sandbox` are the owner's."""
 
-    def __init__(self, agent: str, plan: HomesPlan, launcher: Launcher, sandbox: Sandbox) -> None:
+    def __init__(
+        self,
+        agent: str,
+        plan: HomesPlan,
+        launcher: Launcher,
+        sandbox: Sandbox,
+        projects: Sequence[Mapping[str, Any]] = (),
+    ) -> None:
         self.plan = plan
         self._agent = agent
         self._launcher = launcher
         self._sandbox = sandbox
+        self._projects = projects
         self._post_key = late.read_post_key(plan.post_key) if plan.post_key else ""
 
     def read_name(self, channel: Channel, record: str = records.HOME) -> str:
@@ -109,9 +119,10 @@ class Homes:
     def enter(self, plan: ProgramPlan, channel: Channel | None) -> tuple[ProgramPlan, Launcher]:
         """Without a conversation, the home is read-only, and has only what everybody sees."""
         launcher = copy.copy(self._launcher)
+        originals = list_private_folders(self._projects)
         variables = {}
         if channel is None:
-            launcher.sandbox = self._sandbox.replace_home(self.plan.common)
+            launcher.sandbox = self._sandbox.replace_home(self.plan.common, originals)
             launcher.directory = None
             variables["HOME"] = str(self.plan.common)
         else:
@@ -119,7 +130,7 @@ class Homes:
             variables[late.POST_PROOF_VARIABLE] = proof
             if directory := self.locate_directory(channel):
                 home = directory.with_name("home")
-                launcher.sandbox = self._sandbox.replace_home(home)
+                launcher.sandbox = self._sandbox.replace_home(home, originals)
                 launcher.network = launcher.sandbox.plan.network
                 launcher.directory = directory
                 variables["HOME"] = str(home)

@@ -3,7 +3,7 @@
 import contextlib
 import re
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import Final
@@ -17,14 +17,17 @@ from corral.core.failures.waits import parse_retry_after
 from corral.core.http import client
 from corral.core.http.proxies import find_proxy
 from corral.runner.network.api_errors import ApiErrorLog
+from corral.runner.network.counting.counter import Call, CallRefusedError, Counter
+from corral.runner.network.counting.requests import ModelRequest
 from corral.runner.network.hosts import Host, parse_url
 from corral.runner.network.placeholders import hide_copies, restore_secrets
 from corral.runner.network.policy import Policy, ProxyError
-from corral.runner.network.spec import Route
+from corral.runner.network.spec import MeterSpec, Route
 from corral.runner.network.tunnels import CONNECT_TIMEOUT_S, NEXT_ADDRESS_S
 from corral.runner.protocol.forge_route import ForgeRoute
 
 ERROR_MAX_BYTES: Final = 1024 * 1024
+BODY_MAX_BYTES: Final = 64 * 1024 * 1024  # of a request that is read before it is sent
 HEADER_MAX_BYTES: Final = 16 * 1024
 API_METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")  # TRACE echoes the key
 _HOP_HEADER: Final = re.compile(
@@ -45,12 +48,14 @@ ForgeHandler = Callable[
     [ForgeRoute, aiohttp.ClientSession, web.BaseRequest], Awaitable[web.StreamResponse]
 ]
 Headers = list[tuple[str, str]]
+Body = AsyncIterator[bytes] | None
 
 
 class Forwarder:
     """It follows no redirect, and keeps no cookie."""
 
-    def __init__(self, policy: Policy, api_errors: str = "") -> None:
+    def __init__(self, policy: Policy, api_errors: str, meter: MeterSpec | None) -> None:
+        self._counter = Counter(meter) if meter else None
         self._errors = ApiErrorLog(api_errors)
         self._policy = policy
         self._http = aiohttp.ClientSession(
@@ -76,6 +81,8 @@ class Forwarder:
             return await self._fetch_plain(request)
         except ProxyError as error:
             return web.Response(status=error.status, reason=str(error), text=f"{error}\n")
+        except CallRefusedError as error:
+            return _refuse_call(str(error))
         except (aiohttp.ClientError, OSError, ValueError) as error:
             if routes:
                 self._errors.record_error(HTTPStatus.BAD_GATEWAY)
@@ -85,6 +92,28 @@ class Forwarder:
 
     async def _call_api(
         self, routes: Sequence[Route], request: web.BaseRequest
+    ) -> web.StreamResponse:
+        body = _open_body(request)
+        call = None
+        if self._counter is not None:
+            body, described = await _read_request(request)
+            call = await self._counter.open_call(described, routes[0]["origin"] + routes[0]["path"])
+        if call is None:
+            return await self._relay_call(routes, request, body)
+        with contextlib.closing(call):
+            try:
+                return await self._relay_call(routes, request, body, call)
+            except (aiohttp.ClientError, OSError, ValueError):
+                if request.transport:  # otherwise the agent has hung up, which is never free
+                    call.fail()
+                raise
+
+    async def _relay_call(
+        self,
+        routes: Sequence[Route],
+        request: web.BaseRequest,
+        body: Body,
+        call: Call | None = None,
     ) -> web.StreamResponse:
         route = routes[0]
         secrets = _list_secrets(route)
@@ -97,12 +126,14 @@ class Forwarder:
         ]
         url = f"{route['origin']}{path}?{'&'.join(parameters)}".removesuffix("?")
         proxy = find_proxy(route["origin"])
-        async with await self._send(request, url, headers, proxy, decodes=True) as response:
+        async with await self._send(request, url, headers, body, proxy, decodes=True) as response:
             copied = _copy_headers(response.headers, "content-encoding", "content-length")
             headers = [(name, hide_copies(value, secrets)) for name, value in copied]
             if response.status < HTTPStatus.MULTIPLE_CHOICES:
                 self._errors.record_success()
-                return await _stream(request, response, headers)
+                return await _stream(request, response, headers, call)
+            if call is not None:
+                call.fail()
             self._record_error(response)
             # Some servers quote a key that they reject.
             text = hide_copies((await _read_error(response)).decode("latin-1"), secrets)
@@ -122,12 +153,13 @@ class Forwarder:
         host, addresses, proxy = await self._policy.admit(parse_url(target), "http")
         headers = [*_copy_headers(request.headers), ("Host", host.authority.removesuffix(":80"))]
         path = URL(target, encoded=True).raw_path_qs
+        body = _open_body(request)
         for name in [host.name] if proxy else addresses:
             url = f"http://{Host(name, host.port).authority}{path}"
             wait_s = CONNECT_TIMEOUT_S if proxy or name == addresses[-1] else NEXT_ADDRESS_S
             # After these errors, nothing was sent.
             with contextlib.suppress(aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
-                response = await self._send(request, url, headers, proxy, connect_s=wait_s)
+                response = await self._send(request, url, headers, body, proxy, connect_s=wait_s)
                 async with response:
                     return await _stream(request, response, _copy_headers(response.headers))
         raise ProxyError(HTTPStatus.BAD_GATEWAY, "Host unreachable")
@@ -137,18 +169,17 @@ class Forwarder:
         request: web.BaseRequest,
         url: str,
         headers: Headers,
+        body: Body,
         proxy: str | None,
         *,
         decodes: bool = False,
         connect_s: float = CONNECT_TIMEOUT_S,
     ) -> aiohttp.ClientResponse:
-        if request.transport and request.headers.get("Expect", "").lower() == "100-continue":
-            request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         return await self._http.request(
             request.method,
             URL(url, encoded=True),
             headers=headers,
-            data=request.content.iter_any() if request.body_exists else None,
+            data=body,
             proxy=proxy,
             timeout=aiohttp.ClientTimeout(connect=connect_s),
             allow_redirects=False,
@@ -165,6 +196,43 @@ def _create_protocol(handler: Handler) -> web.RequestHandler:
         max_field_size=HEADER_MAX_BYTES,
     )
     return server()
+
+
+def _open_body(request: web.BaseRequest) -> Body:
+    if request.transport and request.headers.get("Expect", "").lower() == "100-continue":
+        request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+    return request.content.iter_any() if request.body_exists else None
+
+
+async def _read_request(request: web.BaseRequest) -> tuple[Body, ModelRequest]:
+    """Return the body to send, and what the counter needs to know of the request."""
+    path = request.raw_path.partition("?")[0]
+    chunks = []
+    size = 0
+    async for chunk in request.content.iter_any():
+        chunks.append(chunk)
+        size += len(chunk)
+        if size > BODY_MAX_BYTES:
+            return _chain(chunks, request), ModelRequest(request.method, path, None, size)
+    body = b"".join(chunks)
+    is_plain = set(request.headers.getall("Content-Encoding", ())) <= {"identity"}
+    described = ModelRequest(request.method, path, body if is_plain else None, size)
+    return _chain([body], request) if request.body_exists else None, described
+
+
+async def _chain(chunks: Sequence[bytes], request: web.BaseRequest) -> AsyncIterator[bytes]:
+    for chunk in chunks:
+        yield chunk
+    async for chunk in request.content.iter_any():
+        yield chunk
+
+
+def _refuse_call(reason: str) -> web.Response:
+    """Agents retry a 429 for minutes. All protocols' clients find the text in this body."""
+    status = HTTPStatus.PAYMENT_REQUIRED
+    error = {"type": "billing_error", "code": status.value, "message": f"Corral's proxy: {reason}"}
+    body = {"type": "error", "error": error}
+    return web.json_response(body, status=status, headers={"x-should-retry": "false"})
 
 
 def _choose_routes(routes: Sequence[Route], request: web.BaseRequest) -> list[Route]:
@@ -226,13 +294,22 @@ async def _read_error(response: aiohttp.ClientResponse) -> bytes:
 
 
 async def _stream(
-    request: web.BaseRequest, response: aiohttp.ClientResponse, headers: Headers
+    request: web.BaseRequest,
+    response: aiohttp.ClientResponse,
+    headers: Headers,
+    call: Call | None = None,
 ) -> web.StreamResponse:
     stream = web.StreamResponse(status=response.status, headers=headers)
     try:
         await stream.prepare(request)
         async for chunk in response.content.iter_any():
+            if call is not None:
+                call.observe(chunk)
             await stream.write(chunk)
+            if call is not None:
+                call.record_progress()
+        if call is not None:
+            call.finish()
     except (aiohttp.ClientError, OSError):
         if request.transport:  # a response that was cut must not look complete
             request.transport.close()

@@ -71,6 +71,8 @@ def isolate_command(
         api_errors=str(egress.api_errors or ""),
         variables={name: variables[name] for name in proxies.VARIABLES if name in variables},
     )
+    if egress.meter:
+        spec["meter"] = egress.meter
     if egress.forge:
         from corral.runner.network.git_redirects import direct_git
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
 
+from corral.runner.network.spec import MeterSpec
 from corral.runner.protocol.forge_route import ForgeRoute, Upstream
 
 PROXY_PORT: Final = 61080  # above Linux's ephemeral ports. The APIs get the following ones.
@@ -52,3 +53,4 @@ class Egress(NamedTuple):
     logs_in: bool = False
     api_errors: Path | None = None  # where its proxy records the errors of a model's API
     forge: ForgeRoute | None = None
+    meter: MeterSpec | None = None  # without one, as in a terminal, no call is counted or refused

@@ -50,7 +50,9 @@ class _Proxy:
         """aiohttp takes long to import, and a tunnel does not need it."""
         from corral.runner.network.forwarding import Forwarder
 
-        self._forwarder = self._forwarder or Forwarder(self._policy, self._spec["api_errors"])
+        if self._forwarder is None:
+            spec = self._spec
+            self._forwarder = Forwarder(self._policy, spec["api_errors"], spec.get("meter"))
         return self._forwarder
 
     async def _accept(self, listener: socket.socket, endpoint: Endpoint) -> None:

@@ -31,6 +31,13 @@ class Relay(TypedDict):
     name: str
 
 
+class MeterSpec(TypedDict):
+    """Where the model calls are counted; see `counting.files`."""
+
+    path: str  # of the gate and the bell, without a suffix
+    is_capped: bool
+
+
 class Spec(TypedDict):
     port: int
     relays: list[Relay]
@@ -42,3 +49,4 @@ class Spec(TypedDict):
     api_errors: str  # see `Egress`
     variables: dict[str, str]  # the operator's own proxy and certificates
     forge: NotRequired[ForgeRoute]
+    meter: NotRequired[MeterSpec]

@@ -1,7 +1,7 @@
 """Clone projects for conversations, and remove clones that hold no work when there are too many.
 
 A checkout is built and removed under a temporary name, so a directory with its real name is
-complete.
+complete. Its ignored files go to `kept_files` before it is removed.
 """
 
 import asyncio
@@ -17,11 +17,15 @@ from pathlib import Path
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.core.files import sync_folder
+from corral.core.text import sanitise_file_name
 from corral.runner import crashpoints
 from corral.runner.network.plan import Egress
 from corral.runner.projects.clone_paths import ClonePaths, parse_project
-from corral.runner.projects.clone_requests import CloneRequest, SourceError
+from corral.runner.projects.clone_requests import CloneRequest, NoRoomError, SourceError
 from corral.runner.projects.git import CommandError, Git
+from corral.runner.projects.kept_files.store import KeptFiles, Restored
+from corral.runner.projects.lineage import Lineage
 from corral.runner.projects.manifests import (
     Manifest,
     read_manifest,
@@ -41,6 +45,7 @@ from corral.runner.storage.directories import Channel
 from corral.runner.supervision.launcher import Launcher
 
 TEMPORARY_PREFIX = ".temporary-"
+KEPT_FOLDER = ".kept"  # beside the folders of the agent's sources
 UNKNOWN_WORK = "contents that git could not inspect"
 UNCONFIRMED_WORK = "pushed commits that the remote did not confirm"
 REMOTE_TIMEOUT_S = 20.0  # for one clone
@@ -58,7 +63,8 @@ class Checkouts:
     """The checkouts of one source.
 
     `is_busy` says whether a conversation is working in a checkout, or waits for an answer there.
-    `vacate` stops its idle agent.
+    `vacate` stops its idle agent. `is_expendable` says whether a conversation's clone of a project
+    is unlikely to be needed again, and so makes room first.
     """
 
     def __init__(
@@ -74,12 +80,16 @@ class Checkouts:
         self._plan = plan
         self.git = Git(plan, launcher)
         self.leaders = self.git.leaders
+        self.kept_files = KeptFiles(directory.parent / KEPT_FOLDER, self.git)
+        self.is_expendable: Callable[[Channel, str], bool] = lambda _channel, _project: False
+        self._channels = directory.parent.parent
         self._is_busy = is_busy
         self._vacate = vacate
         self._lock = asyncio.Lock()
         self._used: set[Path] = set()  # since the current search for room began
-        self._kept: dict[Path, tuple[list[int], float]] = {}  # its versions, and an expiry
+        self._with_work: dict[Path, tuple[list[int], float]] = {}  # its versions, and an expiry
         self._unconfirmed: set[Path] = set()  # at the last attempt to remove them
+        self._keep_error = ""  # why the current search for room could not store ignored files
 
     async def provide(self, request: CloneRequest, entry: Path | None = None) -> str:
         """Clone unless the checkout exists, and return any notes on a new one.
@@ -91,7 +101,7 @@ class Checkouts:
         async with self._lock:
             try:
                 await self._remove_leftovers()
-                await self._make_room()
+                await self._make_room(is_for_issue=request.is_for_issue)
                 return await self._clone(request, entry or request.checkout)
             except CommandError as error:
                 await self._remove_leftovers()
@@ -99,6 +109,11 @@ class Checkouts:
                 if isinstance(error, SourceError):
                     detail = f"the project could not be cloned: {error.reason}; ask the operator"
                 raise AgentError(RunOutcome.START_FAILED, detail, str(error)) from error
+            except OSError:
+                await self._remove_leftovers()
+                raise
+            finally:
+                self.kept_files.trim()  # only now, or the new clone's own files might make room
 
     def locate(self, project: str, ident: str) -> Path:
         """`ident` is a UUID."""
@@ -110,7 +125,8 @@ class Checkouts:
             new_entry = self.paths.locate_entry(parse_project(entry), str(uuid.uuid4()))
             aside = self.paths.locate(new_entry)
             with contextlib.suppress(OSError):
-                write_manifest(aside, Manifest(session=read_manifest(checkout).session))
+                manifest = read_manifest(checkout)
+                write_manifest(aside, Manifest(copied=manifest.copied, session=manifest.session))
             self.paths.link(new_entry, aside)
             checkout.rename(aside)
             self.paths.remove_if_dangling(entry)
@@ -183,34 +199,70 @@ class Checkouts:
 
         partial = self._new_temporary_path()
         description = await create_clone(self.git, request, partial)
+        kept = self._find_kept(request, entry)
+        restored = await self._restore(kept, partial, request.checkout) if kept else Restored()
         self.paths.link(entry, request.checkout)
         with contextlib.suppress(CommandError):  # after a power cut, files must not look edited
             await self.git.run("sync", "-f", str(partial))
         partial.rename(request.checkout)
         _log.info("checkout_created", path=str(request.checkout))
         crashpoint(crashpoints.CLONED)
-        return description
+        if kept:
+            sync_folder(request.checkout.parent)  # the clone now has the only copy
+            self.kept_files.discard(kept, keeps_archive=restored.has_remainder)
+        return f"{description} {restored.note}".strip()
 
-    async def _make_room(self) -> None:
+    def _find_kept(self, request: CloneRequest, entry: Path) -> Path | None:
+        """Return the record of the files that the conversation's earlier clone has left."""
+        if not request.session:  # a rehearsal
+            return None
+        return self.kept_files.find(parse_project(entry), Channel(self._channels, request.session))
+
+    async def _restore(self, kept: Path, partial: Path, checkout: Path) -> Restored:
+        """Put kept files into a clone that has its temporary name, and tell its model."""
+        restored = await self.kept_files.restore(kept, partial)
+        manifest = read_manifest(checkout)
+        write_manifest(checkout, replace(manifest, note=f"{manifest.note} {restored.note}".strip()))
+        crashpoint(crashpoints.FILES_RESTORED)
+        return restored
+
+    async def _make_room(self, *, is_for_issue: bool = False) -> None:
+        """Remove clones until one more fits: the expendable ones, and then the longest unused.
+
+        An issue task leaves one further place free, and removes no chat's clone.
+        """
         entries = self.paths.list_existing()
+        needed = 2 if is_for_issue else 1
+        excess = len(entries) + needed - self._plan.checkouts_max
+        if excess <= 0:
+            return
+        if is_for_issue:
+            entries = {path: entry for path, entry in entries.items() if not self._is_chats(entry)}
+        expendable = {path for path, entry in entries.items() if self._is_expendable(path, entry)}
         checkouts = sorted(entries, key=lambda path: path.lstat().st_mtime_ns)
-        excess = len(checkouts) + 1 - self._plan.checkouts_max
+        checkouts.sort(key=lambda path: path not in expendable)
         now_s = time.monotonic()
-        self._kept = {path: kept for path, kept in self._kept.items() if kept[1] > now_s}
+        self._with_work = {path: kept for path, kept in self._with_work.items() if kept[1] > now_s}
+        self._keep_error = ""
         deadline_s = asyncio.get_running_loop().time() + REMOTES_TIMEOUT_S
         for checkout in checkouts:
-            project = parse_project(entries[checkout])
-            if excess > 0 and await self._remove_if_unused(checkout, project, deadline_s):
+            if excess > 0 and await self._remove_if_unused(checkout, entries[checkout], deadline_s):
                 excess -= 1
+        if excess > 0 and self._keep_error:
+            detail = (
+                "no checkout can make room, because its ignored files could not be stored; "
+                "ask the operator to check the disk"
+            )
+            raise AgentError(RunOutcome.START_FAILED, detail, self._keep_error)
         if excess > 0:
             detail = (
                 "all checkouts are in use or have work that the remote did not confirm; "
                 "finish some in other conversations, or ask the operator to run `corral clones` "
                 "or raise checkouts_max"
             )
-            raise AgentError(RunOutcome.START_FAILED, detail, f"checkouts: {self.directory}")
+            raise NoRoomError(RunOutcome.START_FAILED, detail, f"checkouts: {self.directory}")
 
-    async def _remove_if_unused(self, checkout: Path, project: str, deadline_s: float) -> bool:
+    async def _remove_if_unused(self, checkout: Path, entry: Path, deadline_s: float) -> bool:
         """Remove a checkout that is idle and has no unfinished work. Return whether it is gone."""
         if self._is_busy(checkout) or await self._may_have_work(checkout):
             return False
@@ -218,20 +270,70 @@ class Checkouts:
             return False
         self._used.discard(checkout)
         await self._vacate(checkout)
-        if not await self._confirm_pushes(checkout, project, deadline_s):
+        if not await self._confirm_pushes(checkout, parse_project(entry), deadline_s):
             self._unconfirmed.add(checkout)
-            self._kept[checkout] = (_read_versions(checkout), time.monotonic() + KEEP_S)
+            self._with_work[checkout] = (_read_versions(checkout), time.monotonic() + KEEP_S)
             return False
         await record_pushed_branch(self.git, checkout)
+        kept = self.kept_files.locate(parse_project(entry), self._find_holder(entry))
+        if not await self._keep_files(checkout, entry, kept):
+            return False
+        crashpoint(crashpoints.FILES_KEPT)
         # A turn may have run there since the first look.
         if await self.describe_work(checkout) or checkout in self._used or self._is_busy(checkout):
+            self.kept_files.discard(kept)
             return False
         with contextlib.suppress(FileNotFoundError):  # the operator has just deleted it
             checkout.rename(self._new_temporary_path())  # noqa: ASYNC240  atomic with the check
+        crashpoint(crashpoints.REMOVING)
         remove_manifest(checkout)
         _log.info("checkout_removed", path=str(checkout))
         await self._remove_leftovers()
         return True
+
+    async def _keep_files(self, checkout: Path, entry: Path, kept: Path) -> bool:
+        """Store a clone's ignored files under a record. Return whether it may be removed."""
+        try:
+            copies = read_manifest(checkout).copied
+            is_expendable = self._is_expendable(checkout, entry)
+            await self.kept_files.keep(checkout, kept, copies, is_expendable=is_expendable)
+        except (CommandError, OSError) as error:
+            if not os.path.lexists(checkout):  # noqa: ASYNC240  the operator has just deleted it
+                return True
+            self.kept_files.discard(kept)
+            self._keep_error = f"{checkout}: {error}"
+            _log.warning("ignored_files_not_kept", path=str(checkout), error=type(error).__name__)
+            return False
+        return True
+
+    def _find_holder(self, entry: Path) -> Channel:
+        """Return the conversation whose clone this is. One that was set aside has an unused id."""
+        project = parse_project(entry)
+        first = self._open_channel(entry.name.removeprefix(f"{project}-"))
+        return self._open_channel(Lineage(first, "").read_holding(project).holder)
+
+    def _open_channel(self, name: str) -> Channel:
+        return Channel.of_record(self._channels / f"{sanitise_file_name(name)}.{records.PROJECT}")
+
+    def _is_chats(self, entry: Path) -> bool:
+        """Whether a chat holds this clone. Nobody holds one that `!new` has set aside."""
+        holder = self._find_holder(entry)
+        if not holder.has_record(records.PROJECT) or holder.has_record(records.FOLLOW_UP):
+            return False
+        return not self.is_expendable(holder, parse_project(entry))
+
+    def _is_expendable(self, checkout: Path, entry: Path) -> bool:
+        """Judge a clone by its holder or, if it has none, by the conversation it was made for."""
+        channel = self._find_holder(entry)
+        if not channel.has_record(records.PROJECT):
+            try:
+                session = read_manifest(checkout).session
+            except OSError:
+                return False
+            if not session:
+                return False
+            channel = Channel(self._channels, session)
+        return self.is_expendable(channel, parse_project(entry))
 
     async def _confirm_pushes(self, checkout: Path, project: str, deadline_s: float) -> bool:
         """Whether the clone has no commits of its own, or the remote still has their changes."""
@@ -250,7 +352,7 @@ class Checkouts:
         git = self.git
         egress = Egress(uses_keys=False, forge=self._plan.forges.get(project))
         if session := read_manifest(checkout).session:
-            channel = Channel(self.directory.parent.parent, session)
+            channel = Channel(self._channels, session)
             egress = egress._replace(granted=channel.locate_record(records.HOSTS))
             if git.homes and git.homes.has_home(channel):
                 git = git.enter_home(channel)
@@ -259,11 +361,11 @@ class Checkouts:
     async def _may_have_work(self, checkout: Path) -> bool:
         """Only a yes is remembered, so that a further refusal runs no git."""
         versions = _read_versions(checkout)
-        if checkout in self._kept and self._kept[checkout][0] == versions:
+        if checkout in self._with_work and self._with_work[checkout][0] == versions:
             return True
         if not await self.describe_work(checkout):
             return False
-        self._kept[checkout] = (versions, time.monotonic() + KEEP_S)
+        self._with_work[checkout] = (versions, time.monotonic() + KEEP_S)
         return True
 
     async def _remove_leftovers(self) -> None:

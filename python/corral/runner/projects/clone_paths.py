@@ -1,8 +1,7 @@
 """Where the clones of one source are. Their paths are short, so that Unix sockets fit inside.
 
 Each clone has an entry `PROJECT-UUID` in the source's folder: a relative link into the folder of
-clones, which agents can share. An entry of release 0.8 or earlier is the clone itself, and those
-releases follow the links.
+clones, which agents can share. An entry of release 0.8 or earlier is the clone itself.
 """
 
 import base64
@@ -14,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.ids import digest
-from corral.runner.projects.manifests import read_manifest, remove_manifest, write_manifest
+from corral.runner.projects.manifests import remove_manifest
 from corral.runner.protocol.names import CLONES_FOLDER
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.storage.directories import make_private
@@ -63,7 +62,6 @@ class ClonePaths:
         if entry == clone:
             return
         make_private(self._clones)
-        write_manifest(entry, read_manifest(clone))  # release 0.8 must redact the same secrets
         target = os.path.relpath(os.path.realpath(clone), os.path.realpath(self._entries))
         entry.unlink(missing_ok=True)
         entry.symlink_to(target)

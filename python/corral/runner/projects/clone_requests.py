@@ -6,10 +6,17 @@ from typing import Any, NamedTuple
 
 from corral.runner.projects.git import CommandError
 from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.replies.outcome import AgentError
 
 
 class CloneRequest(NamedTuple):
-    """`is_replacement` says that the conversation may have pushed from an earlier clone."""
+    """What a conversation's new clone is made from, and for whom.
+
+    `is_replacement` says that the conversation may have pushed from an earlier clone.
+    `is_for_guest` says that it has another home than the owner's.
+    `is_follow_up` says that Corral has started it, to fix a pull request.
+    `is_for_issue` says that it is an issue task's, which must leave room for the chats.
+    """
 
     project: Mapping[str, Any]
     checkout: Path
@@ -17,6 +24,13 @@ class CloneRequest(NamedTuple):
     is_replacement: bool = False
     forge: ForgeRoute | None = None
     session: str = ""
+    is_for_guest: bool = False
+    is_follow_up: bool = False
+    is_for_issue: bool = False
+
+
+class NoRoomError(AgentError):
+    """All clones that could make room are in use, or have work."""
 
 
 class SourceError(CommandError):

@@ -11,11 +11,12 @@ from corral.runner import crashpoints
 from corral.runner.projects import git_settings
 from corral.runner.projects.bases import Base, Start
 from corral.runner.projects.clone_requests import CloneRequest, SourceError
-from corral.runner.projects.fetching import FETCH, FetchError, FreshClone
+from corral.runner.projects.fetching import FETCH, NO_REFLOG, FetchError, FreshClone
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.git_settings import Setting
 from corral.runner.projects.ignored_files import IgnoredFiles
 from corral.runner.projects.manifests import Manifest, write_manifest
+from corral.runner.projects.private_work import PRIVATE_REFS, PrivateWork
 from corral.runner.projects.published_bases import PublishedBase
 from corral.runner.projects.pushed_branches import (
     BRANCH_KEY,
@@ -77,28 +78,32 @@ class _Builder:
         self._remotes = git_settings.list_remotes(source.settings, source.path)
         # For each remote, where the source keeps what it knows of that remote's branches.
         self._prefixes = {name: f"refs/remotes/{name}" for name in self._remotes}
-        self._push_remote = git_settings.choose_push_remote(source.settings, self._remotes)
-        self._published: PublishedBase | None = None
-        has_server = self._push_remote in self._remotes
-        if request.forge and has_server and not request.project.get("base_branch"):
-            self._published = PublishedBase(
-                self._clone, source, request.forge, self._push_remote, self._prefixes
-            )
+        self._base = self._find_base()
+        self._server = self._choose_server()
+        self._add_origin()
+        self._private: PrivateWork | None = None
+        self._copied_refs = CLONED_REFS
+        if request.is_for_guest and self._server:
+            prefix = self._prefixes[self._server]
+            aliases = [name for name, old in self._prefixes.items() if old == prefix]
+            self._private = PrivateWork(git, self._clone, source, self._server, aliases)
+            self._copied_refs = PRIVATE_REFS
         self._sentences: list[str] = []
         self._for_model: list[str] = []
         self._absent: list[str] = []
 
     async def build(self) -> str:
-        base = self._find_base()
-        self._choose_origin(base)
+        base = self._base
         await self._copy_objects()
         crashpoint(crashpoints.CLONING)
         self._write_settings()
         self._copy_patterns()
         await self._copy_refs()
         await self._copy_lfs_files()
-        if self._published:
-            target = await self._start_published(self._published, base)
+        if self._private:
+            await self._hide_private_refs(self._private)
+        if self._server and not self._request.project.get("base_branch"):
+            target = await self._start_published(base)
         else:
             target = await self._start_local(base)
         await self._copy_safeguards()
@@ -106,6 +111,8 @@ class _Builder:
         await self._describe_absent()
         await self._describe_lost()
         plain_words = await self._find_plain_words(base)
+        if self._private:
+            await self._private.drop_objects()
         note = " ".join(self._for_model)
         manifest = Manifest(note, self._ignored.copied, plain_words, target, self._request.session)
         write_manifest(self._request.checkout, manifest)
@@ -123,13 +130,21 @@ class _Builder:
                 return f"{prefix}/{name}"
         raise SourceError(f"its base_branch {escape(name)} does not exist")
 
-    def _choose_origin(self, base: str) -> None:
-        """Without an `origin`, use the only remote, the token's, the base's, or the source."""
+    def _choose_server(self) -> str:
+        """Return the remote that pushes go to, else the base's or any, or nothing without one."""
+        names = (
+            git_settings.choose_push_remote(self._source.settings, self._remotes),
+            "origin",
+            self._source.get(f"branch.{_shorten(self._base)}.remote"),
+            *self._remotes,
+        )
+        return next((name for name in names if name in self._remotes), "")
+
+    def _add_origin(self) -> None:
+        """Without an `origin`, use the server, or else the source."""
         if "origin" in self._remotes:
             return
-        name = self._source.get(f"branch.{_shorten(base)}.remote")
-        if len(self._remotes) == 1 or self._published:
-            name = self._push_remote
+        name = self._server
         self._remotes["origin"] = self._remotes.get(name, [("url", self._source.given_path)])
         self._prefixes["origin"] = self._prefixes.get(name, "refs/heads")
 
@@ -155,6 +170,8 @@ class _Builder:
         text = re.sub(rb"(?im)^(\t(hooksPath|url) =|\[remote ).*\n", b"", file.read_bytes())
         file.write_bytes(text.replace(b"bare = true", b"bare = false"))
         settings = git_settings.select_copied(self._source.settings)
+        if self._private:
+            settings = [setting for setting in settings if not setting.key.startswith("branch.")]
         for remote, entries in self._remotes.items():
             settings += [Setting(f"remote.{remote}.{name}", value) for name, value in entries]
             # Even if the source follows one branch: otherwise pushed work would look unpushed.
@@ -184,11 +201,11 @@ class _Builder:
         if not source.refs:
             return
         refspecs = [
-            f"+refs/{kind}/*:{CLONED_REFS}/{kind}/*" for kind in ("heads", "tags", "remotes")
+            f"+refs/{kind}/*:{self._copied_refs}/{kind}/*" for kind in ("heads", "tags", "remotes")
         ]
         refspecs += [f"+{old}/*:refs/remotes/{name}/*" for name, old in self._prefixes.items()]
         # A file and a reflog for each of thousands of branches would slow every later look.
-        await self._run("-c", "core.logAllRefUpdates=false", *FETCH, source.given_path, *refspecs)
+        await self._run(*NO_REFLOG, *FETCH, source.given_path, *refspecs)
         await self._run("pack-refs", "--all")
         parent = self._request.branch.partition("/")[0]
         if f"refs/heads/{parent}" in source.refs:  # git cannot have both `a` and `a/b`
@@ -214,6 +231,21 @@ class _Builder:
         objects = self._source.common_directory / "lfs/objects"
         await self._git.run("cp", "-RH", "--", str(objects), str(target))
 
+    async def _hide_private_refs(self, private: PrivateWork) -> None:
+        """Leave no name of the source's own branches in the refs, in HEAD or in the settings."""
+        is_named = bool(self._request.project.get("base_branch"))
+        await private.select_refs(self._base, is_named=is_named)
+        head = _shorten(self._base) if is_named else self._request.branch
+        await self._run(*NO_REFLOG, "symbolic-ref", "HEAD", f"refs/heads/{head}")
+        sections = {f"branch.{name}" for name in private.local_branches}
+        settings = git_settings.select_copied(self._source.settings)
+        self._configure(*(one for one in settings if one.key.rpartition(".")[0] in sections))
+        self._for_model.append(
+            "The clone has only what the server has, and `git fetch` may find further branches."
+        )
+        if private.lacks_tags:
+            self._absent.append("tags (the server could not be asked for them)")
+
     async def _start_local(self, base: str) -> str:
         """Start from the source's branch, and return the target of a pull request."""
         if not await self._continue_pushed_branch():
@@ -222,14 +254,18 @@ class _Builder:
             return Base(self._clone, self._source, base, self._prefixes).find_published()
         return ""
 
-    async def _start_published(self, published: PublishedBase, base: str) -> str:
+    async def _start_published(self, base: str) -> str:
         """Start from what the server has, and return the target of a pull request."""
+        request = self._request
+        published = PublishedBase(self._clone, self._source, request, self._server, self._prefixes)
         head = await self._fetch_head() if base == "HEAD" else self._source.refs[base].commit
-        tip = await published.choose(self._request.branch)
+        tip = await published.choose()
         if await self._continue_pushed_branch():
             return tip.branch.name if tip else ""
         if tip is None:
-            if head or self._source.refs:
+            # With nothing known of the server, the owner's repository is as one without a server.
+            is_restricted = request.forge or request.is_for_guest
+            if is_restricted and (head or self._source.refs):
                 raise SourceError(published.explain_absence())
             await self._start_branch(base)
             return ""
@@ -240,8 +276,9 @@ class _Builder:
             origin += ", as last fetched"
         if published.reason:
             origin += f", because {published.reason}"
-        if left_out or start.warning or published.reason or not _USUAL_BASE.fullmatch(start.name):
-            self._tell_both(" ".join(filter(None, [f"{origin}.", left_out, start.warning])))
+        remarks = [remark for remark in (left_out, published.advice, start.warning) if remark]
+        if remarks or published.reason or not _USUAL_BASE.fullmatch(start.name):
+            self._tell_both(" ".join([f"{origin}.", *remarks]))
         return tip.branch.name
 
     async def _continue_pushed_branch(self) -> bool:
@@ -270,7 +307,8 @@ class _Builder:
             return False
         tracking = "--track" if local == branch else "--no-track"
         await self._run("checkout", "--quiet", "--force", tracking, "-B", local, ref, "--")
-        self._sentences.append(f"The clone continues the pushed branch {escape(pushed)}.")
+        if not request.is_follow_up:  # which always does
+            self._sentences.append(f"The clone continues the pushed branch {escape(pushed)}.")
         return True
 
     async def _fetch_branch(self, remote: str, branch: str) -> bool:
@@ -287,7 +325,8 @@ class _Builder:
 
     async def _start_branch(self, base: str) -> None:
         branch = self._request.branch
-        if f"refs/heads/{branch}" in self._source.refs:  # an earlier clone pushed to the source
+        was_pushed_to_source = f"refs/heads/{branch}" in self._source.refs
+        if was_pushed_to_source and not self._private:
             base = f"refs/heads/{branch}"
         if base != "HEAD":
             start = await Base(self._clone, self._source, base, self._prefixes).check_out(branch)
@@ -310,12 +349,12 @@ class _Builder:
     async def _fetch_head(self) -> str:
         """Return the commit of the source's detached HEAD, or nothing if its branch is empty."""
         try:
-            await self._run(*FETCH, self._source.given_path, f"+HEAD:{CLONED_REFS}/HEAD")
+            await self._run(*FETCH, self._source.given_path, f"+HEAD:{self._copied_refs}/HEAD")
         except CommandError:
             if await is_detached(self._git, self._source):
                 raise
             return ""
-        return await self._run("rev-parse", f"{CLONED_REFS}/HEAD")
+        return await self._run("rev-parse", f"{self._copied_refs}/HEAD")
 
     async def _copy_safeguards(self) -> None:
         safeguards = self._safeguards
@@ -337,7 +376,7 @@ class _Builder:
     async def _find_plain_words(self, base: str) -> list[str]:
         """Search the source's own commit. The clone may start at one that an agent has pushed."""
         ref = self._source.refs.get(base)
-        commit = ref.commit if ref else f"{CLONED_REFS}/HEAD"
+        commit = ref.commit if ref else f"{self._copied_refs}/HEAD"
         return await self._ignored.find_committed_words(self._clone, commit)
 
     async def _describe_unpushed(self) -> str:
@@ -365,7 +404,7 @@ class _Builder:
     async def _describe_absent(self) -> None:
         absent = self._absent
         try:
-            paths = await list_uncommitted(self._git, self._source)
+            paths = {} if self._private else await list_uncommitted(self._git, self._source)
         except CommandError:
             paths = {}
             absent.append("any uncommitted edits and ignored files")

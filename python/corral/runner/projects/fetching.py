@@ -38,11 +38,13 @@ FETCH = (
     "--no-write-fetch-head",
     "--update-shallow",
 )
+NO_REFLOG = ("-c", "core.logAllRefUpdates=false")
 _PROTOCOLS = "file:git:http:https:ssh"  # any other one names a program
 _LOGIN_SETTING = re.compile(r"core\.sshcommand|credential\..+")
 _URL_LOGIN = re.compile(r"(https?://)([^/:]*):?([^/]*)@([^/]+)", re.IGNORECASE)
 _HELPER = '!f() { printf "username=%s\\npassword=%s\\n" "$URL_USER" "$URL_PASSWORD"; }; f'
 _DEFAULT_BRANCH = re.compile(r"ref: refs/heads/([^\s:*]+)\tHEAD\n")
+_LISTED_REF = re.compile(r"(?m)^([0-9a-f]+)\t(refs/[^ \n]+)$")
 _NO_BRANCH = "couldn't find remote ref"
 _TIMED_OUT = "it took too long"
 _CAUSES = {
@@ -69,7 +71,8 @@ class FreshClone(History):
         self._forge = forge
         self._git = git
         self._source = source
-        self._directory = directory
+        self.directory = directory
+        self._failures: dict[str, str] = {}  # of remotes that gave no listing, so none waits twice
 
     async def run(
         self,
@@ -102,7 +105,7 @@ class FreshClone(History):
             logins.append(Setting(f"{key}.username", _decode(user)))
             logins.append(Setting(f"{key}.helper", _HELPER))
         variables |= format_variables([*logins, *settings], environment)
-        command = ("git", "-C", str(self._directory), "--git-dir=.git", *NO_HOOKS, *arguments)
+        command = ("git", "-C", str(self.directory), "--git-dir=.git", *NO_HOOKS, *arguments)
         output = await self._git.read_output(command, variables, OUTSIDE, os.fsencode(stdin))
         return os.fsdecode(output).strip()
 
@@ -142,18 +145,32 @@ class FreshClone(History):
 
     async def read_default_branch(self, remote: str) -> str:
         """Return its name, or nothing if the remote names none. Raises `FetchError`."""
-        arguments = ("ls-remote", "--symref", "--", remote, "HEAD")
+        match = _DEFAULT_BRANCH.match(await self._list_remote(remote, ["--symref"], "HEAD"))
+        return match[1] if match else ""
+
+    async def list_refs(self, remote: str) -> dict[str, str]:
+        """Return the id of each branch and tag that the remote has now. Raises `FetchError`."""
+        listing = await self._list_remote(remote, ["--heads", "--tags", "--refs"])
+        return {name: commit for commit, name in _LISTED_REF.findall(listing)}
+
+    async def _list_remote(self, remote: str, options: Sequence[str], *patterns: str) -> str:
+        arguments = ("ls-remote", *options, "--", remote, *patterns)
 
         async def list_confined() -> str:
             async with self._open_scratch() as scratch:
                 return await self._run_confined(scratch, *arguments)
 
         outside = partial(self.run, *arguments, login=self._find_url(remote, "url"))
-        match = _DEFAULT_BRANCH.match(await self._try_logins(remote, outside, list_confined))
-        return match[1] if match else ""
+        try:
+            return await self._try_logins(remote, outside, list_confined)
+        except FetchError as error:
+            self._failures[remote] = str(error)
+            raise
 
     async def _try_logins(self, address: str, outside: _Attempt, confined: _Attempt) -> str:
         """Return the first result, or nothing for a missing branch. Raises `FetchError`."""
+        if address in self._failures:
+            raise FetchError(self._failures[address])
         attempts = []
         if not await self._is_agents_remote(address):
             attempts.append(outside)
@@ -178,7 +195,7 @@ class FreshClone(History):
     def remove_locks(self) -> None:
         """Remove what a killed git has left."""
         for pattern in ("*.lock", "refs/**/*.lock", "objects/pack/tmp_*"):
-            for file in (self._directory / ".git").glob(pattern):
+            for file in (self.directory / ".git").glob(pattern):
                 file.unlink()
 
     def _find_url(self, remote: str, kind: str) -> str:
@@ -194,7 +211,7 @@ class FreshClone(History):
             url = "/" + _decode(url).removeprefix("file://").partition("/")[2]
         elif re.match("[^/]*:", url):  # another scheme, or `host:path`
             return False
-        path = self._directory / re.sub(r"\A~[^/]*", lambda _: self._git.environment["HOME"], url)
+        path = self.directory / re.sub(r"\A~[^/]*", lambda _: self._git.environment["HOME"], url)
         return any(self._git.is_changeable(f"{path}{end}") for end in ("/.git", ".git"))
 
     async def _fetch_confined(self, arguments: tuple[str, ...], ref: str) -> None:
@@ -214,12 +231,12 @@ class FreshClone(History):
 
     async def _run_confined(self, scratch: Path, *arguments: str) -> str:
         return await self._git.run_in(
-            scratch, *arguments, readable=[self._directory], connects=True, forge=self._forge
+            scratch, *arguments, readable=[self.directory], connects=True, forge=self._forge
         )
 
     @contextlib.asynccontextmanager
     async def _open_scratch(self) -> AsyncIterator[Path]:
-        scratch = self._directory.with_name(f"{self._directory.name}-fetch")
+        scratch = self.directory.with_name(f"{self.directory.name}-fetch")
         try:
             self._create_scratch(scratch / ".git")
             yield scratch
@@ -229,7 +246,7 @@ class FreshClone(History):
 
     def _create_scratch(self, scratch: Path) -> None:
         """Create a repository without refs that borrows the clone's settings and objects."""
-        own = self._directory / ".git"
+        own = self.directory / ".git"
         scratch.parent.mkdir()
         for name in ("refs", "objects/info"):
             (scratch / name).mkdir(parents=True)

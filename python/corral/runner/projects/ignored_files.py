@@ -3,14 +3,15 @@
 import asyncio
 import contextlib
 import os
-import stat
 from pathlib import Path
 
+from corral.core.files import decode
 from corral.runner.projects.fetching import FreshClone
 from corral.runner.projects.git import NO_HOOKS, CommandError, Git
+from corral.runner.projects.regular_files import NotRegularError, read_regular_file
 from corral.runner.projects.repository import Repository, resolve
 from corral.runner.replies.choices import escape
-from corral.runner.replies.redaction import FILE_MAX_BYTES, decode_file, list_plain_words
+from corral.runner.replies.redaction import FILE_MAX_BYTES, list_plain_words
 
 FILES_MAX = 100
 TOTAL_MAX_MIB = 16
@@ -84,22 +85,18 @@ class IgnoredFiles:
         target.parent.mkdir(parents=True, exist_ok=True)
         target.touch(0o700 if mode & 0o111 else 0o600)
         target.write_bytes(content)
-        self.copied[name] = decode_file(content) if len(content) <= FILE_MAX_BYTES else ""
+        self.copied[name] = ""
+        if len(content) <= FILE_MAX_BYTES:
+            self.copied[name] = decode(content, "replace", keep_newlines=True)
 
     def _read_file(self, file: Path) -> tuple[bytes, int]:
         """Whoever can write the source must not choose another file, even during the copy."""
         if any(file.is_relative_to(hidden) for hidden in self._git.list_hidden(self._source.path)):
             raise _RefusedError("the sandbox hides it")
-        descriptor = os.open(file, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
-            handle = Path(f"/proc/self/fd/{descriptor}")
-            mode = os.fstat(descriptor).st_mode
-            if handle.readlink() != file or not stat.S_ISREG(mode):
-                raise _RefusedError("a link or special file")
-            with handle.open("rb") as stream:
-                content = stream.read(self._left_bytes + 1)
-        finally:
-            os.close(descriptor)
+            content, status = read_regular_file(file, self._left_bytes + 1)
+        except NotRegularError:
+            raise _RefusedError("a link or special file") from None
         if len(content) > self._left_bytes:
             raise _RefusedError(f"over the limit of {TOTAL_MAX_MIB} MiB")
-        return content, mode
+        return content, status.st_mode

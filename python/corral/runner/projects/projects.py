@@ -153,9 +153,17 @@ class Projects:
         if not has_clone:
             Lineage(channel, location.first_session).remove_merge(location.project)
         was_here = _read_name(channel) == location.project and not change
-        forge = self._plan.forges.get(location.project)
+        homes = self.git.homes
         request = CloneRequest(
-            project, location.directory, location.branch, was_here, forge, channel.session
+            project,
+            location.directory,
+            location.branch,
+            is_replacement=was_here,
+            forge=self._plan.forges.get(location.project),
+            session=channel.session,
+            is_for_guest=homes is not None and homes.locate_directory(channel) is not None,
+            is_follow_up=channel.has_record(records.FOLLOW_UP),
+            is_for_issue=channel.has_record(records.ISSUE),
         )
         entry = self._locate_entry(channel, location.project, location.first_session)
         is_new = not os.path.lexists(location.directory)  # noqa: ASYNC240  no threads

@@ -1,23 +1,28 @@
-"""Start the clone of a project with a token from a commit that its server has.
+"""Start the clone of a project without a `base_branch` from a commit that its server has.
 
-Such an agent pushes without asking, so a commit that only the source has must not be in its branch.
+A push publishes a branch's whole history, so a commit that only the source has must not be in it.
 """
 
 import asyncio
+import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
 from corral.runner.projects.bases import NOT_CHECKED_OUT, Start, describe_unfetched
-from corral.runner.projects.fetching import FETCH_TIMEOUT_S, FetchError, FreshClone
+from corral.runner.projects.clone_requests import CloneRequest
+from corral.runner.projects.fetching import FETCH_TIMEOUT_S, NO_REFLOG, FetchError, FreshClone
 from corral.runner.projects.git import CommandError
 from corral.runner.projects.merges.squashes import has_changes
 from corral.runner.projects.pushed_branches import CLONED_REFS
 from corral.runner.projects.repository import Repository
-from corral.runner.protocol.forge_route import ForgeRoute, find_upstream
+from corral.runner.protocol.forge_route import find_upstream
+from corral.runner.protocol.names import is_corrals_branch
 from corral.runner.replies.choices import escape
 
 _USUAL_DEFAULTS = ("main", "master")
 _MIRRORING = ("refs/*:refs/*", "refs/heads/*:refs/heads/*")  # as a remote's refspec
+_USUAL_REMOTES = ("origin", "upstream")  # of the repository from which a fork was made
+_HOST = re.compile(r"(?:[\w+]+://)?(?:[^/@]*@)?([^/:]+)[:/]")
 
 
 class Branch(NamedTuple):
@@ -41,22 +46,25 @@ class Tip(NamedTuple):
 class PublishedBase:
     """The upstream of the source's current branch, or else the server's default branch.
 
-    `remote` is the token's. `prefixes` says where the source keeps each remote's branches.
-    Methods raise `CommandError` and `OSError`.
+    `remote` is the server's. `prefixes` says where the source keeps each remote's branches.
+    A guest is not told the name of the source's branch. Methods raise `CommandError` and `OSError`.
     """
 
     def __init__(
         self,
         clone: FreshClone,
         source: Repository,
-        route: ForgeRoute,
+        request: CloneRequest,
         remote: str,
         prefixes: Mapping[str, str],
     ) -> None:
         self.reason = ""  # why the base is not the current branch's upstream
+        self.advice = ""  # if the base looks merged
         self._clone = clone
         self._source = source
-        self._route = route
+        self._route = request.forge
+        self._own_branch = request.branch
+        self._is_for_guest = request.is_for_guest
         self._remote = remote
         self._prefixes = prefixes
         current = next((name for name, ref in source.refs.items() if ref.is_current), "")
@@ -64,20 +72,27 @@ class PublishedBase:
         self._failures: dict[str, str] = {}  # by remote, which is then not asked again
         self._tips: dict[Branch, Tip | None] = {}
 
-    async def choose(self, own_branch: str) -> Tip | None:
+    async def choose(self) -> Tip | None:
         """Fetch the candidates. Return None if no commit is known to be on the server."""
         upstream = self._find_upstream(self._current)
-        if upstream and upstream.name == own_branch:  # the owner is looking at the agent's work
+        if upstream and upstream.name == self._own_branch:  # the owner is looking at its work
             upstream = None
         tip = await self._read_tip(upstream) if upstream else None
         default = await self._read_default()
-        if tip and not (default and await self._is_merged(tip, default)):
-            return tip
-        if default:
-            self.reason = self._explain_default(upstream, tip)
+        if tip and default and await self._is_merged(tip, default):
+            if is_corrals_branch(tip.branch.name):
+                self.reason = f"that already has the changes of {escape(str(tip.branch))}"
+                tip = None
+            else:  # a long-lived branch looks the same after each release
+                self.advice = self._describe_merged(tip.branch, default.branch)
+        elif tip is None:
+            self.reason = self._explain_default(upstream)
+        chosen = tip or default
+        if chosen and (tip is None or self._is_for_guest):
             # The merge check reads the base's name from the reflog of the first checkout.
-            await self._clone.run("symbolic-ref", "HEAD", f"refs/heads/{default.branch.name}")
-        return default
+            head = f"refs/heads/{chosen.branch.name}"
+            await self._clone.run(*NO_REFLOG, "symbolic-ref", "HEAD", head)
+        return chosen
 
     def explain_absence(self) -> str:
         """Return why `choose` has found nothing."""
@@ -106,23 +121,45 @@ class PublishedBase:
         if not count:
             return ""
         noun = "commit" if count == 1 else "commits"
-        place = escape(self._current) or "the detached HEAD"
-        return f"It leaves out {count} local {noun} of {place}."
+        if self._is_for_guest:
+            return f"It leaves out {count} local {noun} of the original."
+        if not self._current:
+            return f"It leaves out {count} local {noun} of the detached HEAD."
+        return (
+            f"It leaves out {count} local {noun} of {escape(self._current)}. "
+            "To include local commits, name their branch as the project's `base_branch`."
+        )
 
     def _find_upstream(self, local: str) -> Branch | None:
-        """Another remote counts only as a fork's upstream, because it may be a private copy."""
         remote = self._source.get(f"branch.{local}.remote")
         merged = self._source.get(f"branch.{local}.merge")
         if merged.startswith("refs/heads/"):
             branch = Branch(remote, merged.removeprefix("refs/heads/"))
-            upstream = find_upstream(self._route, branch.name)
-            is_of_fork = upstream and upstream.remote == remote and remote in self._prefixes
-            if remote == self._remote or is_of_fork:
+            if remote == self._remote or self._is_of_fork(branch):
                 return branch
         namesake = Branch(self._remote, local)  # pushed without --set-upstream
         if local and (self._source.is_bare or self._find_known(namesake)):
             return namesake
         return None
+
+    def _is_of_fork(self, branch: Branch) -> bool:
+        """Another remote counts only as a fork or its upstream, since it may be a private copy."""
+        if branch.remote not in self._prefixes:
+            return False
+        if self._route:
+            upstream = find_upstream(self._route, branch.name)
+            return upstream is not None and upstream.remote == branch.remote
+        if branch.remote in _USUAL_REMOTES:
+            return True
+        host = self._find_host(branch.remote)
+        return bool(host) and host == self._find_host(self._remote)
+
+    def _find_host(self, remote: str) -> str:
+        """Return nothing for a folder."""
+        url = self._source.get(f"remote.{remote}.url")
+        is_folder = url.startswith("file:") or not re.match("[^/]*:", url)
+        match = None if is_folder else _HOST.match(url)
+        return match[1].lower() if match else ""
 
     async def _read_default(self) -> Tip | None:
         """In a fork, the local branch of that name may follow the other repository."""
@@ -213,13 +250,22 @@ class PublishedBase:
             clone.remove_locks()
             return False
 
-    def _explain_default(self, upstream: Branch | None, tip: Tip | None) -> str:
+    def _describe_merged(self, base: Branch, default: Branch) -> str:
+        text = (
+            f"{escape(str(base))} looks merged into {escape(str(default))}, but stays the base. "
+            "To choose another, set the project's `base_branch`"
+        )
+        if self._route:
+            return f"{text}, or have the pull request opened with `--base BRANCH`."
+        return f"{text}."
+
+    def _explain_default(self, upstream: Branch | None) -> str:
         if not self._current:
             return "the project is on no branch with commits"
+        if self._is_for_guest:
+            return "the original's current branch was not found on the server"
         if upstream is None:
             return f"{escape(self._current)} has no upstream on the server"
-        if tip:
-            return f"that already has the changes of {escape(str(upstream))}"
         if upstream.remote in self._failures:
             return f"{escape(str(upstream))} could not be fetched"
         return f"{escape(str(upstream))} is not on the server"

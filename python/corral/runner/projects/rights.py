@@ -72,6 +72,23 @@ def check_shared_projects(projects: Mapping[str, Mapping[str, str]]) -> Iterator
             yield warning(f"project {name}", "project_restricted", storable(text), hint)
 
 
+def list_private_folders(projects: Iterable[Mapping[str, str]]) -> list[Path]:
+    """Return the folders of each cloned project with a remote, which only the owner may read.
+
+    The clones of a project without one fetch from the original itself.
+    """
+    folders = []
+    for project in projects:
+        if project.get("checkout") == "shared":
+            continue
+        top = Path(project["path"])
+        with contextlib.suppress(OSError):  # then no sandbox can read it either
+            directory = _find_git_directory(top)
+            if b'[remote "' in (directory / "config").read_bytes():
+                folders += [top, directory]
+    return folders
+
+
 @contextlib.contextmanager
 def share_new_files(project: Mapping[str, str] | None) -> Iterator[None]:
     """Set the umask for a process that is forked in this block, which must not await."""

@@ -77,7 +77,7 @@ class Safeguards:
             self.lost.append(f"git's {name} patterns (unreadable)")
 
     def exclude_added(self) -> None:
-        append(self._clone / ".git/info/exclude", b"".join(map(_format_pattern, self.added)))
+        append(self._clone / ".git/info/exclude", b"".join(map(format_pattern, self.added)))
 
     def hide(self, name: str) -> None:
         """Ignore an added file that a `!` pattern of the project includes again, or remove it."""
@@ -88,7 +88,7 @@ class Safeguards:
             file.unlink()
             self.lost.append(f"{escape(name)} (it would be committed)")
             return
-        append(patterns, b"\n/.gitignore\n" + _format_pattern(file.name))
+        append(patterns, b"\n/.gitignore\n" + format_pattern(file.name))
         self.added.append(relative)
 
     def _copy_hook(self, path: Path, name: str, parents: tuple[Path, ...] = ()) -> None:
@@ -188,8 +188,10 @@ def _list_lost_keys(original: dict[str, Any], committed: dict[str, Any]) -> list
     ]
 
 
-def _format_pattern(name: str) -> bytes:
-    return os.fsencode("/" + re.sub(r"[\\*?\[ ]", r"\\\g<0>", name) + "\n")
+def format_pattern(name: str) -> bytes:
+    """Return the line that makes git ignore this path. No pattern can spell a line break."""
+    escaped = re.sub(r"[\\*?\[ ]", r"\\\g<0>", name)
+    return os.fsencode("/" + re.sub(r"[\r\n]", "?", escaped) + "\n")
 
 
 def _check_reachable(file: Path) -> None:

@@ -1,4 +1,4 @@
-"""Find the work in a clone that exists nowhere else. Ignored files do not count."""
+"""Find the work in a clone that exists nowhere else. Ignored files are for `kept_files`."""
 
 import os
 import re
@@ -45,6 +45,18 @@ def list_submodules(root: Path) -> list[Path]:
     return list(_list_repositories(root / ".git/modules"))
 
 
+async def list_submodule_trees(git: Git, checkout: Path, parent: Path) -> list[Path]:
+    """Return the folders of a working tree's direct submodules, whether checked out or not.
+
+    `parent` is the clone or a submodule in it. Raises `CommandError` and `OSError`.
+    """
+    index = await git.run_in(checkout, "-C", str(parent), "ls-files", "--stage", "-z")
+    trees = [parent / name for name in _SUBMODULE_ENTRY.findall(index)]
+    if not all(parent in tree.parents for tree in trees):
+        raise CommandError("a submodule is outside its parent")
+    return trees
+
+
 async def _has_submodule_work(git: Git, checkout: Path) -> bool:
     """Inspect each working tree, and then each repository, which outlasts `git rm`."""
     root = resolve(checkout)
@@ -52,11 +64,7 @@ async def _has_submodule_work(git: Git, checkout: Path) -> bool:
     repositories = set(list_submodules(root))
     while trees:
         parent = trees.pop()
-        index = await git.run_in(checkout, "-C", str(parent), "ls-files", "--stage", "-z")
-        for name in _SUBMODULE_ENTRY.findall(index):
-            tree = parent / name
-            if parent not in tree.parents:
-                raise CommandError("a submodule is outside its parent")
+        for tree in await list_submodule_trees(git, checkout, parent):
             if not _list_folder(tree):  # it is not checked out
                 continue
             inside = ("-C", str(tree), "--work-tree=.")

@@ -267,6 +267,9 @@ def _find_top(root: Path, *, is_private: bool) -> Path:
     for folder in candidates:
         if folder.stat().st_uid != root.stat().st_uid:
             break
-        if os.path.lexists(folder / ".git"):
+        entry = folder / ".git"
+        # Git passes over a parent's `.git` folder that has no HEAD, such as an empty one.
+        is_stray = folder != root and entry.is_dir() and not os.path.lexists(entry / "HEAD")
+        if os.path.lexists(entry) and not is_stray:
             return folder
     raise NoRepositoryError

@@ -21,7 +21,10 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 
+from corral.core.wire import costs
+from corral.core.wire.costs import TaskCost
 from corral.core.wire.status_facts import NO_FAILURE, Failure, read_failure
+from corral.core.wire.waits import STARTED
 from corral.runner.protocol import frames
 from corral.runner.protocol.frames import Fields
 from corral.runner.protocol.request_parts import RequestParts
@@ -101,6 +104,10 @@ class RunResult:
     own_turns: int = 0  # of late output; see `core.wire.status_facts.StatusFacts`
     failure: Failure = NO_FAILURE
     pull_event: str = ""  # of late output: an encoded `core.wire.pulls.PullEvent`
+    label_event: str = ""  # of late output: an encoded `core.wire.issues.LabelEvent`
+    issue_result: str = ""  # in an issue task's conversation: an encoded `core.wire.issues.Result`
+    task_cost: TaskCost | None = None  # the total, of which `cost_micros` is the unreported part
+    is_cost_report: bool = False  # late output that only carries the cost of work that goes on
 
     @property
     def blank(self) -> bool:
@@ -196,12 +203,13 @@ class Welcome:
     """The response to a hello. ``runner`` identifies the process and ``boot`` the host's boot.
 
     ``reads_settings``: it applies a setting, such as `!mode`, that has a request on its next line.
+    The daemon refuses a runner that does not.
     """
 
     protocol: int
     runner: str
     boot: str
-    reads_settings: bool = False
+    reads_settings: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +245,7 @@ class RunState:
     result: RunResult | None
     work: bytes = field(default=b"", repr=False)  # of an unknown run; see `RunResult`
     failure: Failure = NO_FAILURE  # likewise
+    task_cost: TaskCost | None = None  # likewise
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,6 +272,12 @@ class Progress:
     withdrawn: bytes = b""
     phase: str = ""
     facts: bytes = b""  # see `core.wire.status_facts`
+    task_cost: TaskCost | None = None  # only from `report_cost`
+
+
+def report_cost(turn: str, attempt: int, cost: TaskCost) -> Progress:
+    """Return the progress that carries a running turn's total. It replaces no text."""
+    return Progress(turn, attempt, b"", b"", phase=STARTED, task_cost=cost)
 
 
 @dataclass(frozen=True, slots=True)
@@ -391,7 +406,11 @@ _OMITTED_IF_EMPTY = frozenset(
         "expires_at_ms",
         "own_turns",
         "pull_event",
+        "label_event",
+        "issue_result",
         "cost_micros",
+        "task_cost",
+        "is_cost_report",
         "heard",
         "work",
         "stdout_tail",
@@ -415,13 +434,15 @@ def _encode_fields(message: Request | Event | RunIdentity | RunResult) -> dict[s
         value = getattr(message, name)
         if not value and name in _OMITTED_IF_EMPTY:
             continue
-        if isinstance(value, Failure):  # its keys stand beside the others, where 0.8 reads them
+        if isinstance(value, Failure):  # its keys stand beside the others
             fields |= value.list_known()
             continue
         if isinstance(value, bytes):
             value = frames.base64_text(value)
         elif isinstance(value, (RunIdentity, RunResult)):
             value = _encode_fields(value)
+        elif isinstance(value, TaskCost):
+            value = asdict(value)
         elif name == "clones":
             value = [asdict(clone) for clone in value]
         fields[name] = value
@@ -465,7 +486,7 @@ def _decode_progress(frame: Fields) -> Progress:
     phase = frame.text_or_empty("phase")
     facts = frame.octets_or_none("facts") or b""
     turn, attempt = _decode_run(frame)
-    return Progress(turn, attempt, text, activity, withdrawn, phase, facts)
+    return Progress(turn, attempt, text, activity, withdrawn, phase, facts, _decode_cost(frame))
 
 
 def _decode_late(frame: Fields) -> Late:
@@ -513,6 +534,10 @@ def _decode_result(frame: Fields) -> RunResult:
         own_turns=frame.number_or_zero("own_turns"),
         failure=_decode_failure(frame),
         pull_event=frame.text_or_empty("pull_event"),
+        label_event=frame.text_or_empty("label_event"),
+        issue_result=frame.text_or_empty("issue_result"),
+        task_cost=_decode_cost(frame),
+        is_cost_report=frame.raw("is_cost_report") is True,
     )
 
 
@@ -522,7 +547,11 @@ def _decode_state(frame: Fields) -> RunState:
     result = _decode_result(frame.inner("result")) if finished else None
     work = frame.octets_or_none("work") or b""
     turn, attempt = _decode_run(frame)
-    return RunState(turn, attempt, state, result, work, _decode_failure(frame))
+    return RunState(turn, attempt, state, result, work, _decode_failure(frame), _decode_cost(frame))
+
+
+def _decode_cost(frame: Fields) -> TaskCost | None:
+    return costs.from_json(frame.raw("task_cost"))
 
 
 def _decode_failure(frame: Fields) -> Failure:

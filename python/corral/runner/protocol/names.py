@@ -22,3 +22,8 @@ def is_name(text: str) -> bool:
 def session_id(agent: str, source: str, channel: bytes) -> str:
     """Stable per source and channel, so that an agent can reopen its session."""
     return hex_id("cowboy/session/1", agent, source, channel)
+
+
+def is_corrals_branch(name: str) -> bool:
+    """Whether this is a conversation's branch, `corral/ID` or `corral/ID-…`."""
+    return name.startswith("corral/")

@@ -55,16 +55,3 @@ def parse_order(prompt: bytes) -> Order:
         calls=calls,
         text=rest.encode(errors="surrogateescape"),
     )
-
-
-def split_clear(prompt: bytes) -> tuple[bool, bytes]:
-    """Return whether the prompt clears, and its other text. Unused; release 0.3 exports it."""
-    parsed = parse_prompt(prompt.decode(errors="surrogateescape"))
-    rest = parsed.format_without(lambda command: command is commands.CLEAR)
-    return parsed.find(commands.CLEAR) is not None, rest.encode(errors="surrogateescape")
-
-
-def parse_command(prompt: bytes) -> tuple[str, str]:
-    """Return a prompt's only command and its argument. Unused; release 0.3 exports it."""
-    call = parse_order(prompt).only_call
-    return (call.command.name, call.argument) if call else ("", "")

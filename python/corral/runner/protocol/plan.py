@@ -18,6 +18,8 @@ DEFAULT_ENVIRONMENT: Mapping[bytes, bytes] = {
 }
 TOKEN_VARIABLE = b"CORRAL_RUN_TOKEN"
 
+PriceTable = Mapping[str, Mapping[str, float | None]]  # each model's `config.ModelPrice`
+
 
 class MetadataError(ValueError):
     """A value contains a NUL byte. The message names the variable, never the value."""
@@ -60,6 +62,8 @@ class ExecPlan:
     output: OutputRules
     redact_secrets: bool = False
     voice: VoicePlan = VoicePlan()
+    task_cost_max: float | None = None  # in USD
+    prices: PriceTable = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +114,8 @@ class AcpPlan:
     shared_memory: bool | None = None
     voice: VoicePlan = VoicePlan()
     auto_continue: bool = False
+    task_cost_max: float | None = None  # in USD
+    prices: PriceTable = field(default_factory=dict)
     clones_directory: Path | None = None  # by default, a folder beside the channels
     forges: Mapping[str, ForgeRoute] = field(default_factory=dict, repr=False)  # by project
 

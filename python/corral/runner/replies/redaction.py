@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
 
+from corral.core.files import decode
 from corral.core.wire.attachments import LABEL_MAX_CHARS, Attachment
 from corral.runner.vendors.registry import VENDORS
 from corral.runner.vendors.system_prompt import SYSTEM_VARIABLE
@@ -254,12 +255,7 @@ def _read_file(path: Path) -> str:
     status = path.stat()
     if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_MAX_BYTES:
         return ""
-    return decode_file(path.read_bytes())
-
-
-def decode_file(data: bytes) -> str:
-    encoding = "utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"
-    return data.decode(encoding, errors="replace")
+    return decode(path.read_bytes(), "replace", keep_newlines=True)
 
 
 def _split_secret(value: str) -> Iterator[str]:

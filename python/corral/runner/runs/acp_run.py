@@ -7,17 +7,18 @@ therefore as durable as any other message.
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from pathlib import PurePath
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from corral.core import logs
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint
 from corral.core.failures import texts
-from corral.core.failures.kinds import Kind, Leftover, Obstacle
+from corral.core.failures.kinds import COST_STOPS, Kind, Leftover, Obstacle
 from corral.core.text import join_paragraphs
+from corral.core.wire import issues
 from corral.core.wire.decisions import FORM_SUFFIX
 from corral.core.wire.status_facts import StatusFacts
 from corral.runner import crashpoints
@@ -31,6 +32,7 @@ from corral.runner.acp.questions import open_questions
 from corral.runner.acp.questions.approvals import Permission
 from corral.runner.acp.questions.forms import Form
 from corral.runner.acp.questions.open_questions import Question
+from corral.runner.projects.clone_requests import NoRoomError
 from corral.runner.protocol.messages import (
     REPLY_OUTCOMES,
     PrepareRequest,
@@ -48,18 +50,15 @@ from corral.runner.replies.outcome import (
     with_attachments,
 )
 from corral.runner.runs.base_run import BaseRun
+from corral.runner.spending.task_costs import report_running_cost
 from corral.runner.supervision.agent_process import MESSAGE_MAX_BYTES
 from corral.runner.tasks import report_errors
-
-if TYPE_CHECKING:
-    from corral.runner.follow.turns import Verdict
 
 ASYNC_FORM_DELAY_S = 10.0  # for the prompt to end, so that its reply comes before the question
 PROGRESS_INTERVAL_S = 1.0
 PROGRESS_SLOWDOWN = 1.06  # per report
 PROGRESS_INTERVAL_MAX_S = 15.0
 PROGRESS_REPORTS_MAX = 6000  # enough for a day
-WITHDRAWAL_REPEAT_MAX_S = open_questions.WITHDRAWAL_REPEAT_MAX_S
 
 COMPACTED = "The agent compacted the conversation."
 NO_REPLY = "The agent ended without a reply."
@@ -71,6 +70,8 @@ _STOP_NOTES = {
     "cancelled": "The agent stopped before it finished.",
 }
 _KEEP_TEXT = (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO, RunOutcome.TIMEOUT)
+
+_Answer = TypeVar("_Answer")
 
 _log = logs.get("cowboy.runner")
 
@@ -107,8 +108,9 @@ class AcpRun(BaseRun):
         self._conversation = pool.claim(request)
         # The pool gives no conversation to an answer whose question has been closed.
         self._is_answer = self._conversation is None or self._conversation.question is not None
+        self._is_from_corral = False  # the reply has no text of the agent's
         self._task: asyncio.Task[None] | None = None
-        self._consultation: asyncio.Task[Verdict] | None = None
+        self._consultation: asyncio.Task[Any] | None = None
         if self._conversation is not None:
             if not self._is_answer:
                 self._conversation.work.clear(erase=True)
@@ -164,6 +166,10 @@ class AcpRun(BaseRun):
         super()._finish(result)
 
     async def _run(self, conversation: Conversation) -> None:
+        if refusal := await self._admit(conversation):
+            conversation.work.clear()
+            self._finish(refusal)
+            return
         exceeded = self._pool.limits.watch()
         self._pool.shown_notes.erase_channel(conversation.workplace.channel)
         if conversation.workplace.location.project in self._plan.forges:
@@ -178,13 +184,18 @@ class AcpRun(BaseRun):
         obstacle = conversation.work.find_obstacle()
         conversation.work.drop_mark()
         leftovers = await self._settle_processes(conversation, result)
+        await conversation.spending.settle()
+        if result.failure.kind in COST_STOPS:
+            result = conversation.spending.describe_stop()  # with the calls that were cut off
         is_shut_down = self._cause is Cause.STOP and result.outcome == RunOutcome.KILLED
         if is_shut_down:
             of_shutdown = conversation.recorder.history.find_obstacle(
                 self._pool.shutdown, is_sandboxed=conversation.connection.is_sandboxed
             )
             conversation.work.leave_mark(of_shutdown or obstacle)
-        if missing := _find_missing_program(conversation.connection, result):
+        if self._lacks_clone(conversation):
+            result = self._report_obstacle(issues.Obstacle.NO_CLONE)
+        elif missing := _find_missing_program(conversation.connection, result):
             result = notice(RunOutcome.START_FAILED, missing)
         elif result.outcome == RunOutcome.EXIT_NONZERO:
             result = self._explain_exit(conversation.connection)
@@ -197,12 +208,25 @@ class AcpRun(BaseRun):
             result = await self._add_pushes(conversation, result)
         self._finish(result)
 
+    async def _admit(self, conversation: Conversation) -> RunResult | None:
+        """Return a notice if the request's task may spend nothing."""
+        spending = conversation.spending
+        if (question := conversation.question) is not None:
+            await spending.admit_answer(self._request, is_for_prompt=question.is_requests)
+        elif self._is_answer:
+            await spending.admit_answer(self._request, is_for_prompt=True)
+        elif refusal := await spending.admit(self._request):
+            return spending.end_turn(refusal)
+        return None
+
     async def _add_pushes(self, conversation: Conversation, result: RunResult) -> RunResult:
         pushes = self._pool.pushes
         if pushes is None:
             return result
         channel = conversation.workplace.channel
-        completed = await pushes.add_line(channel, self._request.turn, result)
+        completed = await pushes.add_line(
+            channel, self._request.turn, result, is_from_corral=self._is_from_corral
+        )
         if self._cause is Cause.KILL and result.outcome != RunOutcome.KILLED:
             pushes.release_claim(channel, self._request.turn)  # a producer drops such a result
             return result
@@ -226,7 +250,8 @@ class AcpRun(BaseRun):
             notes, text = prompt.transcript.split_notes()
             result = replace(result, heard=notes, reply=text)
         if conversation.session.settings.is_payer(self._request):
-            result = replace(result, cost_micros=conversation.take_cost_micros())
+            result = replace(result, cost_micros=conversation.session.settings.take_cost_micros())
+        result = conversation.spending.end_turn(result)
         result = self._add_retry_facts(conversation, result)
         self._settle_notes(conversation, result)
         result = replace(result, work=self._settle_work(conversation, result))
@@ -251,6 +276,8 @@ class AcpRun(BaseRun):
         """Stop what must not outlive the turn. Return what its notice says about the rest."""
         if result.outcome in REPLY_OUTCOMES or result.failure.kind == Kind.EMPTY_RESPONSE:
             return []
+        if result.failure.kind in COST_STOPS:
+            return await self._stop_at_cap(conversation)
         is_cancelled = result.outcome == RunOutcome.KILLED and self._cause is Cause.KILL
         if is_cancelled or result.outcome == RunOutcome.TIMEOUT:
             if not await conversation.cancel():
@@ -263,11 +290,24 @@ class AcpRun(BaseRun):
         await self._pool.stop(conversation)
         return []
 
+    async def _stop_at_cap(self, conversation: Conversation) -> list[Leftover]:
+        """Stop the task as a person would, with all its background work."""
+        has_failed = isinstance(conversation.current.result, AgentError)  # at a refused call
+        if not has_failed and not await conversation.cancel():
+            await self._pool.stop(conversation)
+        await conversation.driver.run(events.TurnCapped(conversation.spending.account))
+        if has_failed:
+            conversation.driver.feed(events.ErrorReturned())
+        if conversation.closing is not None:
+            await self._pool.stop(conversation)
+        return conversation.list_leftovers()
+
     def _add_retry_facts(self, conversation: Conversation, result: RunResult) -> RunResult:
         """Only a kill needs proof. After an error, the agent is alive and knows what still runs."""
         if result.outcome not in (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO):
             return result
-        may_retry = self._plan.auto_continue and not self.ending
+        is_final = self.ending or result.failure.kind in COST_STOPS
+        may_retry = self._plan.auto_continue and not is_final
         result = add_progress(result, has_ended_call=conversation.work.has_progress)
         if result.outcome == RunOutcome.AGENT_ERROR:
             retried = allow_retry(result) if may_retry else result
@@ -300,6 +340,8 @@ class AcpRun(BaseRun):
         if self.ending:
             return notice(RunOutcome.KILLED, self._note)
         if not self._is_answer:
+            if result := await self._consult_issue(conversation):
+                return result
             if result := await self._consult_follower(conversation):
                 return result
             conversation.prompt(self._request, self._pool.wait_for_closing)
@@ -315,21 +357,60 @@ class AcpRun(BaseRun):
             return notice(RunOutcome.APPROVAL_EXPIRED)
         return await self._apply_answer(conversation, question)
 
+    async def _consult(self, question: Coroutine[None, None, _Answer]) -> _Answer | None:
+        """Return the answer, or None if the run ends first. A stop does not wait for the forge."""
+        consultation = asyncio.create_task(question)
+        self._consultation = consultation
+        await asyncio.wait([consultation])
+        return None if self.ending else consultation.result()
+
+    async def _consult_issue(self, conversation: Conversation) -> RunResult | None:
+        """Give an issue task its prompt. Return a result if it must not start."""
+        assignment = self._request.origin.issue
+        if assignment is None:
+            return None
+        if self._plan.auto_continue:  # nobody is there to retry it
+            conversation.work.mark_preparation()
+        channel = conversation.workplace.channel
+        try:
+            start = await self._consult(
+                self._pool.issues.begin_request(channel, self._request, assignment)
+            )
+        except OSError as error:
+            return notice(RunOutcome.START_FAILED, error.strerror or "")
+        if start is None:
+            return notice(RunOutcome.KILLED, self._note)
+        if start.obstacle:
+            return self._report_obstacle(start.obstacle)
+        self.replace_prompt(start.prompt)
+        return None
+
+    def _lacks_clone(self, conversation: Conversation) -> bool:
+        """Whether an issue task could not start, because it found no room for its clone."""
+        assignment = self._request.origin.issue
+        if assignment is None or not assignment.starts or self.ending:
+            return False
+        return isinstance(conversation.current.result, NoRoomError)
+
+    def _report_obstacle(self, obstacle: issues.Obstacle) -> RunResult:
+        from corral.runner.issues.tasks import report_obstacle
+
+        self._is_from_corral = True
+        return report_obstacle(obstacle)
+
     async def _consult_follower(self, conversation: Conversation) -> RunResult | None:
-        """Return a result if a follow-up has nothing to do. A stop does not wait for the forge."""
+        """Return a result if a follow-up has nothing to do."""
         follower = self._pool.follower
         if follower is None:
             return None
         if self._request.origin.pull and self._plan.auto_continue:  # nobody is there to retry it
             conversation.work.mark_preparation()
         channel = conversation.workplace.channel
-        self._consultation = asyncio.create_task(follower.begin_request(channel, self._request))
-        await asyncio.wait([self._consultation])
-        if self.ending:
+        verdict = await self._consult(follower.begin_request(channel, self._request))
+        if verdict is None:
             return notice(RunOutcome.KILLED, self._note)
-        verdict = self._consultation.result()
         if verdict.reply:
-            return _build_reply(verdict.reply)
+            return self._reply_without_agent(verdict.reply)
         self.replace_prompt(verdict.prompt)
         return None
 
@@ -343,7 +424,7 @@ class AcpRun(BaseRun):
             return self._show(question, "Only the person who made the request can answer.\n\n")
         if pending.allowed.done():  # the agent no longer waits for an answer
             conversation.question = None
-            return _build_reply(open_questions.WITHDRAWN) if question.late else None
+            return self._reply_without_agent(open_questions.WITHDRAWN) if question.late else None
         if request.approval is None:
             return self._show(question, "Please answer by replying to this question.\n\n")
         conversation.current.mark_read(question)
@@ -372,7 +453,7 @@ class AcpRun(BaseRun):
             room = self._pool.wait_for_closing
             await conversation.send_answers(form, self._request, room, late=late)
         elif late:
-            return _build_reply(open_questions.SKIPPED)
+            return self._reply_without_agent(open_questions.SKIPPED)
         elif not conversation.current.is_running:
             conversation.current.transcript.note(open_questions.SKIPPED)
         return None
@@ -384,9 +465,9 @@ class AcpRun(BaseRun):
         if not pending.allowed.done():
             return self._ask(conversation, pending, late=True)  # the form's next field
         if isinstance(pending, Form):
-            return _build_reply("The agent has your answer.")
+            return self._reply_without_agent("The agent has your answer.")
         if not pending.has_advice:
-            return _build_reply("Approved." if pending.allowed.result() else "Denied.")
+            return self._reply_without_agent("Approved." if pending.allowed.result() else "Denied.")
         await asyncio.sleep(DENIAL_SETTLE_S)
         conversation.prompt(self._request, self._pool.wait_for_closing)
         return None
@@ -395,6 +476,10 @@ class AcpRun(BaseRun):
         """Wait until the prompt ends, needs permission, or must be stopped."""
         questions = conversation.questions
         reporter = report_errors(asyncio.create_task(self._report_progress(conversation)))
+        costs = report_running_cost(
+            self._request, conversation.spending.read_cost, self._on_progress
+        )
+        cost_reporter = report_errors(asyncio.create_task(costs))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._plan.turn_timeout_s):
                 await self._wait_for_attention(conversation, conversation.questions.find_next)
@@ -402,6 +487,7 @@ class AcpRun(BaseRun):
                 async with asyncio.timeout(ASYNC_FORM_DELAY_S):
                     await self._wait_for_attention(conversation, lambda: questions.blocks_agent)
         reporter.cancel()
+        cost_reporter.cancel()
         conversation.secrets.reload()
         if conversation.connection.has_exited:
             await self._pool.stop(conversation)  # its last response may still be in the pipe
@@ -418,6 +504,8 @@ class AcpRun(BaseRun):
             return self._reply(conversation)
         if self.ending:
             return notice(RunOutcome.KILLED, self._note)
+        if conversation.spending.must_stop:
+            return conversation.spending.describe_stop()
         if isinstance(ended_with, AgentError):
             return ended_with.build_notice()
         if conversation.connection.has_exited:
@@ -429,12 +517,16 @@ class AcpRun(BaseRun):
     async def _wait_for_attention(
         self, conversation: Conversation, has_question: Callable[[], object]
     ) -> None:
+        def needs_attention() -> bool:
+            if self.ending or conversation.spending.must_stop or has_question():
+                return True
+            return conversation.current.result is not None or conversation.connection.has_exited
+
         while True:
-            has_ended = (
-                conversation.current.result is not None or conversation.connection.has_exited
-            )
-            if self.ending or has_ended or has_question():
-                return
+            if needs_attention():
+                await conversation.spending.refresh()  # the last response may have reached the cap
+                if needs_attention():
+                    return
             conversation.changed.clear()
             await conversation.changed.wait()
 
@@ -482,8 +574,13 @@ class AcpRun(BaseRun):
         question.turn = self._request.turn
         return open_questions.show_question(self._plan, question, preface)
 
+    def _reply_without_agent(self, text: str) -> RunResult:
+        self._is_from_corral = True
+        return RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True)
+
     def _reply(self, conversation: Conversation) -> RunResult:
         prompt = conversation.current
+        self._is_from_corral = prompt.is_answered_by_corral
         transcript = prompt.transcript
         rules = self._plan.output
         has_text = transcript.has_answer and bool(transcript.text.strip())
@@ -554,7 +651,3 @@ def _build_report(conversation: Conversation, *, elapsed_s: float) -> _Report:
         activity = conversation.work.latest.encode()
     facts_json = StatusFacts(todo=transcript.todo).encode()
     return _Report(text, activity, facts_json.encode())
-
-
-def _build_reply(text: str) -> RunResult:
-    return RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True)

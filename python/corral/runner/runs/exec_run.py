@@ -9,6 +9,7 @@ import termios
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import PurePath
+from typing import TYPE_CHECKING
 
 from corral.core.crashpoints import crashpoint, register
 from corral.core.wire.attachments import AttachmentError
@@ -43,6 +44,9 @@ from corral.runner.supervision.processes import Process
 from corral.runner.supervision.spawn import Child
 from corral.runner.tasks import report_errors
 
+if TYPE_CHECKING:
+    from corral.runner.spending.sources import Count
+
 RUN_OVER = register("runner.run.over", "a run is proven gone, its result is not held yet")
 
 READ_BYTES = 64 * 1024
@@ -62,6 +66,7 @@ class ExecRun(BaseRun):
         exceeded: Callable[[], str | None] = lambda: None,
         secrets: Secrets | None = None,
         list_processes: termination.Find = list,
+        count: "Count | None" = None,
     ) -> None:
         super().__init__(on_over)
         self.identity = RunIdentity(child.pid, child.start_ticks, containment.group)
@@ -74,6 +79,9 @@ class ExecRun(BaseRun):
         self._exceeded = exceeded
         self._secrets = secrets
         self._list_processes = list_processes
+        self._count = count
+        self._starting: asyncio.Task[None] | None = None
+        self._is_at_cap = False
         self._terminating: asyncio.Task[None] | None = None
         self._output = bytearray()
         self._stderr_tail = b""
@@ -92,7 +100,26 @@ class ExecRun(BaseRun):
         self._prompt = memoryview(prompt)
 
     def go(self) -> None:
-        """Release the start barrier, once. Does nothing if the leader was killed while waiting."""
+        """Start the program, unless its task may spend nothing."""
+        if self._count is None:
+            self._release_barrier()
+        elif not self.ending:
+            self.phase = RunPhase.RUNNING
+            self._starting = report_errors(self._loop.create_task(self._start_counted(self._count)))
+
+    async def _start_counted(self, count: "Count") -> None:
+        if not await count.start(self._end_at_cap):
+            self._end_at_cap()
+        elif not self.ending:
+            self._release_barrier()
+
+    def _end_at_cap(self) -> None:
+        if not self.ending:
+            self._is_at_cap = True
+            self.end(Cause.KILL, "")
+
+    def _release_barrier(self) -> None:
+        """Let the program start, once. Does nothing if the leader was killed while waiting."""
         try:
             os.write(self._child.barrier, spawn.GO)
         except BrokenPipeError:
@@ -223,6 +250,10 @@ class ExecRun(BaseRun):
         if result.outcome is RunOutcome.EXIT_NONZERO and self._may_give_cause:
             result = failure_cause.add_cause(result, self._stderr_tail, self._read_secrets())
         self._output.clear()
+        if self._count is not None and self._starting is not None:
+            await self._starting
+            is_cancelled = self._cause in (Cause.KILL, Cause.STOP) and not self._is_at_cap
+            result = await self._count.complete(result, is_cancelled=is_cancelled)
         self._finish(add_diagnostics(result, output, self._stderr_tail, self._exceeded))
 
     def _name_refused_hosts(self, result: RunResult) -> RunResult:

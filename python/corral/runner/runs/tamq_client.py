@@ -6,10 +6,7 @@ from typing import Any, Final
 
 from corral.tamq.client import AsyncClient, NoResponseError
 from corral.tamq.errors import TamqError
-from corral.tamq.protocol import frames
 
-PROTOCOL: Final = frames.PROTOCOL
-FRAME_MAX_BYTES: Final = frames.FRAME_MAX_BYTES
 ASK_TIMEOUT_S: Final = 5.0
 PAGES_MAX: Final = 64
 

@@ -90,7 +90,7 @@ class VoiceRun(BaseRun):
             self._run.end(cause, note)
 
     def on_agent_progress(self, progress: Progress) -> None:
-        if not progress.withdrawn:
+        if not (progress.withdrawn or progress.task_cost):
             progress = replace(progress, text=(self._heard + b"\n\n" + progress.text).strip())
         self._on_progress(progress)
 

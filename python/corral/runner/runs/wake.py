@@ -71,6 +71,7 @@ class TamqRun(BaseRun):
         super().__init__(on_over)
         self._plan = plan
         self._request = request
+        self._wake = build_wake(plan, request)
         self._deadline_s = mono_s() + plan.turn_timeout_s - request.waited_ms / 1000
         self._on_progress = on_progress
         self._is_waiting = False  # at the last poll, no session had been shown the wake
@@ -153,7 +154,12 @@ class TamqRun(BaseRun):
     async def _send(self) -> None:
         """Send the wake idempotently. TAMQ rebinds it if its session ended without seeing it."""
         crashpoint(WAKE_SENDING)
-        response = await send_request(self._plan.socket, build_wake(self._plan, self._request))
+        try:
+            response = await send_request(self._plan.socket, self._wake)
+        except RequestError as error:
+            if error.code == "idempotency_conflict":
+                await self._adopt_stored_text()
+            raise
         crashpoint(WAKE_SENT)
         self._message = str(response["message_id"])
         _log.info(
@@ -163,6 +169,14 @@ class TamqRun(BaseRun):
             message_id=self._message,
             deduplicated=response.get("deduplicated"),
         )
+
+    async def _adopt_stored_text(self) -> None:
+        """Resend the text that TAMQ has for this wake, which another release worded differently."""
+        self._possibly_sent = True
+        if message := await self._find_message_id():
+            stored = await send_request(self._plan.socket, {"op": "message", "message_id": message})
+            if stored.get("body"):
+                self._wake["body"] = stored["body"]
 
     async def _poll(self, message: str) -> RunResult | None:
         """Poll the wake. Returns a result once no session can reply."""
@@ -194,8 +208,7 @@ class TamqRun(BaseRun):
 
     def _classify_refusal(self, error: RequestError) -> RunResult | None:
         """Return a result only if the wake certainly was not and will not be admitted."""
-        # A conflict means that a wake with this key exists, with an earlier version of the text.
-        if error.doubtful or error.code == "idempotency_conflict":
+        if error.doubtful:
             self._possibly_sent = True
         is_transient = error.retryable or error.code in _TRANSIENT
         if is_transient or self._message or self._possibly_sent:
@@ -270,7 +283,11 @@ def _format_body(request: PrepareRequest) -> str:
     for name, value in (("from", request.sender), ("in", request.channel)):
         if value:
             parts.append(f"{name} {_format_field(value)}")
-    lines = [", ".join(parts) + ".", f"Answer with: cowboy reply {request.turn} --file FILE"]
+    instruction = (
+        "Answer with corral's MCP tool reply, which needs no approval. "
+        f"Only if you lack it: cowboy reply {request.turn} --file FILE"
+    )
+    lines = [", ".join(parts) + ".", instruction]
     if request.resumed:
         lines.append("An earlier session was interrupted on this turn: it may be partly done.")
     content = request.prompt.decode(errors="replace").replace("\0", "\ufffd")

@@ -101,13 +101,12 @@ class SandboxPlan:
         return TypeAdapter(cls).validate_json(text)
 
     def format_json(self) -> str:
-        return json.dumps(asdict(self, dict_factory=_drop_unused), default=os.fspath)
+        return json.dumps(asdict(self, dict_factory=_drop_unset), default=os.fspath)
 
 
-def _drop_unused(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """Older releases refuse keys that they do not know, and need their own even if empty."""
-    unused = {"proxy_only": (), "trusts_user_home": True}
-    return {key: value for key, value in pairs if value != unused.get(key)}
+def _drop_unset(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Leave out what is None. After a rollback, a release refuses keys that it does not know."""
+    return {key: value for key, value in pairs if value is not None}
 
 
 @dataclass(frozen=True, eq=False)
@@ -142,15 +141,20 @@ class Sandbox:
         self._homes = (plan.home, plan.homes.folder) if plan.homes else (plan.home,)
         self._common: Path | None = None
         self._scripts: Mapping[str, Path] = {}
+        self._originals: Sequence[Path] = ()
         self._copies = Copies(plan.home)
         self._vendors = [vendor for vendor in VENDORS if vendor.keyword in plan.vendors]
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
         # All of Corral's virtual environment is read-only, because its links are trusted.
         self._own = own if sys.prefix == sys.base_prefix else [*own, Path(sys.prefix)]
 
-    def replace_home(self, home: Path) -> Self:
-        """Return the sandbox for one of the plan's `homes`, or for their common folder."""
+    def replace_home(self, home: Path, originals: Sequence[Path] = ()) -> Self:
+        """Return the sandbox for one of the plan's `homes`, or for their common folder.
+
+        It hides the projects' `originals` even in a system folder, unless the operator shows them.
+        """
         other = copy.copy(self)
+        other._originals = originals
         if self.plan.homes:
             other._leave_owner(self.plan.homes, home)
         return other
@@ -324,6 +328,9 @@ class Sandbox:
         mounts |= dict.fromkeys(own, Access.READ)
         for path in hidden:
             mounts[path] = Access.HIDDEN_FOLDER if path.is_dir() else Access.HIDDEN_FILE
+        for path in self._resolve(self._originals, Layout()):
+            if path not in mounts and layout.find_access(path) is Access.READ:
+                mounts[path] = Access.HIDDEN_FOLDER
         mounts |= dict.fromkeys(self._resolve(plan.readable, layout), Access.READ)
         mounts |= dict.fromkeys(writable, Access.WRITE)
         for path in needed:  # such as a turn's files, where a writable folder has the deployment

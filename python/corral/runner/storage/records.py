@@ -66,11 +66,12 @@ HOSTS: Final = Record[dict[str, list[str]]]("hosts")  # `hosts` that a person ha
 REFUSED_HOSTS: Final = Record[str]("refused-hosts")  # see `network.refusals`
 MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until a prompt is sent there
 WITHHELD: Final = Record[dict[str, list[str]]]("withheld")  # `names` that a script cannot change
+WARNINGS: Final = Record[dict[str, list[str]]]("warnings")  # `digests` of those already shown
 # These end with the session, whose id goes first.
 OF_SESSION: Final = (
     *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED, UNFINISHED),
     *(RETRY_NOTES, API_ERRORS, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED, WORK_NOTES, WITHHELD),
-    OWN_PROGRESS,
+    *(OWN_PROGRESS, WARNINGS),
 )
 
 PROJECT: Final = Record[Project]("project")
@@ -91,16 +92,18 @@ SERVES_CHAT: Final = Record[dict[str, None]]("serves-chat")  # see `forge.home_b
 FORGE_REQUEST: Final = Record[Mapping[str, object]]("forge-request")  # see `follow.tracker`
 FORGE_SIGHTINGS: Final = Record[str]("forge-sightings")  # see `forge.sightings`
 FOLLOW_UP: Final = Record[FollowUp]("follow-up")
+ISSUE: Final = Record[Mapping[str, object]]("issue")  # `number`, `by_label`, and the start's `task`
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
     *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, FORGE_CLAIMS, SHORT_CLONE, SERVES_CHAT),
-    *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP),
+    *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP, ISSUE),
 )
 
 STEERING: Final = Record[dict[str, str]]("steering")  # `turn`: the last one with a correction
 OFFER: Final = Record[dict[str, str | int]]("offer")  # a person's `handoff.switches.Offer`
-SOLE_USER: Final = Record[dict[str, str | int]]("sole-user")  # its copy: 0.6 allows no new field
+SOLE_USER: Final = Record[dict[str, str | int]]("sole-user")  # a copy of that offer
+ISSUE_SESSIONS: Final = Record[dict[str, list[str]]]("issue-sessions")  # see `issues.tasks`
 # A lineage's first conversation has the rest.
 GROUP_HOME: Final = Record[Name]("group-home")
 LATEST_PROJECT: Final = Record[Project]("latest")

@@ -56,6 +56,11 @@ class AgentProcess:
         """Make the agent's program die with the runner, as its adapter does. Raises `OSError`."""
         self._pipes.enter_context(tether_group(self.pid))
 
+    @property
+    def has_output_ended(self) -> bool:
+        """Whether the agent has closed its standard output, and all of that has been read."""
+        return self._reader.at_eof()
+
     def list_processes(self) -> list[Process]:
         """Return the agent's live processes, with all that it has started. Raises `OSError`."""
         return [] if self.exited.is_set() else self._containment.list_processes()

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from corral.core import logs
+from corral.runner import helpers
 from corral.runner.sandbox.temporary import TemporaryFolder
 from corral.runner.supervision import cgroup as cgroups
 from corral.runner.supervision import processes
@@ -76,7 +77,7 @@ class Strays:
     """Finds processes that moved themselves out of their run's cgroup, as their uid permits.
 
     Once the cgroup is killed, the topmost of them is a child of the runner, which adopts orphans. A
-    stray is any child that is neither a leader nor in a run's cgroup.
+    stray is any child that is no leader, no helper, and in no run's cgroup.
     """
 
     def __init__(self) -> None:
@@ -101,7 +102,8 @@ class Strays:
             await asyncio.sleep(SCAN_PAUSE_FIRST_S)
 
     def find(self) -> list[Process]:
-        others = (pid for pid in processes.children() if pid not in self._cgroups)
+        known = self._cgroups.keys() | helpers.PIDS
+        others = (pid for pid in processes.children() if pid not in known)
         strays = (processes.read(pid) for pid in others)
         return [
             process

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from corral.core import logs
 from corral.core.clock import mono_s
+from corral.runner import helpers
 from corral.runner.supervision import processes
 from corral.runner.supervision.processes import Process
 from corral.runner.tasks import report_errors
@@ -55,7 +56,7 @@ def find_survivors(
     for process in table.values():
         if process.alive and process.start_ticks >= oldest and process.pid != own_pid:
             owners = ownership.owners(process.pid)
-            hidden = owners == {_DESCENDANT}
+            hidden = owners == {_DESCENDANT} and process.pid not in helpers.PIDS
             for token, processes_left in alive.items():
                 if hidden or token in owners:
                     processes_left.append(process)

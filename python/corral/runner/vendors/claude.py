@@ -81,6 +81,7 @@ _INSUFFICIENT_ARGUMENTS: Final = {
     "WebSearch": (),
     "Write": ("file_path",),
 }
+_TRUE: Final = ("1", "true", "yes", "on")
 # The variable that selects each cloud, and a pattern for its credentials.
 _CLOUD_KEYS: Final = {
     "CLAUDE_CODE_USE_BEDROCK": r"AWS_(\w*(KEY|TOKEN)\w*|PROFILE)",
@@ -268,6 +269,9 @@ class Claude(Vendor):
     def read_folder(self, path: Path) -> str:
         return next((str(entry["cwd"]) for entry in read_entries(path) if "cwd" in entry), "")
 
+    def read_saved_cost(self, path: Path) -> float | None:
+        return claude_branches.read_saved_cost(path) if self.resets_cost is False else None
+
     def find_visit(self, path: Path) -> Visit | None:
         return claude_branches.find_visit(path)
 
@@ -345,6 +349,11 @@ class Claude(Vendor):
         names = select_variables("CLAUDE_CODE_OAUTH_TOKEN", environment)
         return names or [name for name in environment if "sk-ant-oat" in environment[name]]
 
+    def name_cloud(self, environment: Mapping[str, str]) -> str:
+        switches = select_variables("|".join(self.cloud_variables), environment)
+        turned_on = [name for name in switches if environment[name].strip().lower() in _TRUE]
+        return turned_on[0] if turned_on else ""
+
     def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
         if switch := _find_cloud(environment):
             return select_variables(_CLOUD_KEYS[switch], environment) or [switch]
@@ -400,7 +409,7 @@ class Claude(Vendor):
 def _find_cloud(environment: Mapping[str, str]) -> str:
     """Return the variable that selects a cloud instead of Anthropic's API, or nothing."""
     for switch in _CLOUD_KEYS:
-        if environment.get(switch, "").lower() in ("1", "true"):
+        if environment.get(switch, "").lower() in _TRUE:
             return switch
     return ""
 

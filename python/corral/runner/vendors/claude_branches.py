@@ -31,6 +31,15 @@ def read_last_reply(path: Path) -> str:
     return original
 
 
+def read_saved_cost(path: Path) -> float:
+    """Return the total that Claude saved last. It does so when it exits, but not if killed."""
+    saved = 0.0
+    for entry in read_entries(path, max_bytes=_HISTORY_MAX_BYTES):
+        if entry.get("type") == "cost-state" and isinstance(entry.get("totalCostUSD"), int | float):
+            saved = entry["totalCostUSD"]
+    return saved
+
+
 def find_visit(path: Path) -> Visit | None:
     """Return what a terminal has done that the chat's last reply does not include, or None."""
     parents: dict[str, str] = {}

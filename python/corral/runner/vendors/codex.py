@@ -332,6 +332,21 @@ class Codex(Vendor):
                 endpoints += [Endpoint(str(url), name, extra_headers=headers) for name in names]
         return endpoints
 
+    def name_cloud(self, environment: Mapping[str, str]) -> str:
+        chosen = _read_chosen_provider(environment)
+        return f"the provider {chosen}" if chosen in self.cloud_variables else ""
+
+    def select_model_endpoints(
+        self, endpoints: Sequence[Endpoint], environment: Mapping[str, str]
+    ) -> list[Endpoint]:
+        config = parse_object(environment.get("CODEX_CONFIG", ""))
+        chosen = _read_chosen_provider(environment)
+        if chosen != "openai":
+            url = as_object(as_object(config.get("model_providers")).get(chosen)).get("base_url")
+        elif not (url := config.get("openai_base_url")):
+            return super().select_model_endpoints(endpoints, environment)
+        return [endpoint for endpoint in endpoints if endpoint.url == url]
+
     def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
         """Its provider keeps its name, or it would refuse the sessions from before."""
         settings = ["features.plugins=false", "analytics.enabled=false"]
@@ -494,6 +509,12 @@ def _read_prompt(entry: Mapping[str, Any]) -> str:
 
 def _read_header(path: Path) -> dict[str, Any]:
     return as_object(next(read_entries(path), {}).get("payload"))
+
+
+def _read_chosen_provider(environment: Mapping[str, str]) -> str:
+    """Return the name of the model provider that the variables choose."""
+    config = parse_object(environment.get("CODEX_CONFIG", ""))
+    return str(environment.get("MODEL_PROVIDER") or config.get("model_provider") or "openai")
 
 
 def _list_headers(provider: Mapping[str, Any], environment: Mapping[str, str]) -> Iterator[Header]:

@@ -235,6 +235,10 @@ class Vendor:
         """Return the folder in which a session was started."""
         return ""
 
+    def read_saved_cost(self, path: Path) -> float | None:
+        """Return the cost from which a process that loads a session counts on, if that is known."""
+        return None
+
     def find_visit(self, path: Path) -> Visit | None:
         """Read all of a chat's session. A vendor that allows only one writer finds nothing."""
         return None
@@ -295,7 +299,7 @@ class Vendor:
         ]
 
     def describe_recipient(self, environment: Mapping[str, str], folder: Path) -> list[str]:
-        """Return a warning and its next step, if prompts may go to a server that nobody named."""
+        """Return a warning and its next step, if it has no model that somebody has chosen."""
         return []
 
     def review_model(
@@ -320,6 +324,18 @@ class Vendor:
     def list_builtin_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
         """Return the servers that it knows by itself, and whose keys no other agent hides."""
         return []
+
+    def name_cloud(self, environment: Mapping[str, str]) -> str:
+        """Return the setting that sends its model calls to a cloud such as Bedrock, or nothing."""
+        return ""
+
+    def select_model_endpoints(
+        self, endpoints: Sequence[Endpoint], environment: Mapping[str, str]
+    ) -> list[Endpoint]:
+        """Return the endpoints that its model calls can use. The others are for its tools."""
+        if not self.provider:
+            return list(endpoints)
+        return PROVIDERS[self.provider].select_endpoints(endpoints, environment)
 
     def spell_out_defaults(
         self, environment: Mapping[str, str], keyed: Sequence[Endpoint]

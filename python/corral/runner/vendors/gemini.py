@@ -20,7 +20,6 @@ from corral.runner.vendors.default import (
 from corral.runner.vendors.providers import GOOGLE_CLOUD, ISOLATED, PROVIDERS, select_variables
 from corral.runner.vendors.settings_files import parse_jsonc, read_settings
 
-NAME: Final = "gemini-cli"
 _HOME: Final = ("GEMINI_CLI_HOME", "")
 _SETTINGS: Final = HomePath(*_HOME, ".gemini/settings.json")
 _MODE_UPDATE: Final = re.compile(r"\[MODE_UPDATE\] (\w+)")
@@ -127,8 +126,12 @@ class Gemini(Vendor):
         paths = (home / ".env", home / ".gemini/.env", folder / ".gemini/.env")
         return _ASSIGNMENT.findall("\n".join(map(read_settings, paths)))
 
+    def name_cloud(self, environment: Mapping[str, str]) -> str:
+        switch = "GOOGLE_GENAI_USE_VERTEXAI"
+        return switch if environment.get(switch) == "true" else ""
+
     def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
-        if environment.get("GOOGLE_GENAI_USE_VERTEXAI") == "true":
+        if self.name_cloud(environment):
             return select_variables("GOOGLE_(API_KEY|APPLICATION_CREDENTIALS)", environment)
         keys = select_variables("GEMINI_API_KEY", environment)
         return keys or select_variables("GOOGLE_API_KEY", environment)

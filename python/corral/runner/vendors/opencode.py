@@ -15,6 +15,7 @@ from corral.runner.vendors.opencode_models import (
     choose_model,
     expand_variables,
     find_configured_model,
+    names_own_provider,
     read_configs,
 )
 from corral.runner.vendors.providers import (
@@ -31,6 +32,10 @@ from corral.runner.vendors.providers import (
 from corral.runner.vendors.settings_files import parse_jsonc, read_settings
 
 _OWN: Final = "opencode/"  # begins the models at opencode.ai
+_ONLY_FREE_MODELS: Final = (
+    "opencode has neither a key nor a login, which the operator can add. "
+    "Until then it has only free models at opencode.ai"
+)
 _OPENROUTER: Final = Endpoint("https://openrouter.ai/api/v1", "OPENROUTER_API_KEY")
 _MODEL_SETTINGS: Final = ("provider", "model", "small_model")
 # Patterns for the keys that are not named after their provider.
@@ -105,18 +110,16 @@ class Opencode(Vendor):
         ]
 
     def describe_recipient(self, environment: Mapping[str, str], folder: Path) -> list[str]:
-        configs = read_configs(environment, folder)
-        has_server = any("baseURL" in str(config.get("provider")) for config in configs)
-        has_model = bool(find_configured_model(environment, folder))
-        if has_server or has_model or self._read_logins(environment):
+        if self._read_logins(environment) or self.list_model_keys(environment, folder):
             return []
-        if self.list_model_keys(environment, folder):
+        if _may_need_no_key(environment, folder):
             return []
-        problem = (
-            "without a provider's key, conversations go to a free model at opencode.ai, "
-            "whose operator may train on them"
-        )
-        return [problem, 'pass a key with --add --env NAME, or set "model" in opencode.json']
+        return [
+            "found neither a key nor a login for opencode's model, so it cannot answer yet",
+            "pass a provider's key with --add --env NAME",
+            "or log in with `opencode auth login`; in a sandbox, with `corral sandbox --login`",
+            'or set "model" in opencode.json to a local model, or a free one at opencode.ai',
+        ]
 
     def review_model(
         self, current: str, offered: Sequence[str], environment: Mapping[str, str], folder: Path
@@ -133,13 +136,14 @@ class Opencode(Vendor):
             return ModelChange(
                 problem="the model in opencode's settings is unknown or lacks its key"
             )
-        if environment.get("OPENCODE_API_KEY") or "opencode" in self._read_logins(environment):
+        has_own_key = bool(select_variables("OPENCODE_API_KEY", environment))
+        if has_own_key or "opencode" in self._read_logins(environment):
             return None
-        others = [model for model in offered if not model.startswith(_OWN)]
-        is_announced = bool(self.describe_recipient(environment, folder))
-        if others or not is_announced:
+        if others := [model for model in offered if not model.startswith(_OWN)]:
             return ModelChange(choose_model(others), 'opencode.json names no "model"')
-        return None
+        if names_own_provider(environment, folder):
+            return None
+        return ModelChange(problem=_ONLY_FREE_MODELS)
 
     def _read_logins(self, environment: Mapping[str, str]) -> dict[str, Any]:
         (file,) = self.login_files
@@ -163,6 +167,32 @@ class Opencode(Vendor):
         if endpoint.url or not environment.get(endpoint.variable, "").strip():
             return []
         return [endpoint._replace(url=_OPENROUTER.url)]
+
+    def name_cloud(self, environment: Mapping[str, str]) -> str:
+        chosen = _read_chosen_provider(environment)
+        is_cloud = any(re.search(sign, chosen) for sign in self.cloud_variables)
+        if is_cloud and not self.select_model_endpoints(
+            self.list_endpoints(environment), environment
+        ):
+            return f"the provider {chosen}"
+        return ""
+
+    def select_model_endpoints(
+        self, endpoints: Sequence[Endpoint], environment: Mapping[str, str]
+    ) -> list[Endpoint]:
+        chosen = _read_chosen_provider(environment)
+        if not chosen:
+            return list(endpoints)
+        entry = as_object(as_object(_read_config(environment)).get("provider")).get(chosen)
+        own = _read_endpoint(chosen, entry, environment)
+        if own.url:
+            return [own]
+        if chosen == "openrouter":
+            return self.list_builtin_endpoints(environment)
+        for provider in PROVIDERS.values():
+            if provider.opencode_name == chosen:
+                return provider.select_endpoints(endpoints, environment)
+        return []
 
     def spell_out_defaults(
         self, environment: Mapping[str, str], keyed: Sequence[Endpoint]
@@ -210,6 +240,21 @@ class Opencode(Vendor):
         return ("diff", "files", "filepath") if is_patch and is_complete else ()
 
 
+def _may_need_no_key(environment: Mapping[str, str], folder: Path) -> bool:
+    """Whether the settings name a server, hold a key, or choose a provider that could be free."""
+    for config in read_configs(environment, folder):
+        for entry in as_object(config.get("provider")).values():
+            options = as_object(as_object(entry).get("options"))
+            key = expand_variables(str(options.get("apiKey", "")), environment)
+            if key or options.get("baseURL"):
+                return True
+    provider = find_configured_model(environment, folder).partition("/")[0]
+    if not provider:
+        return names_own_provider(environment, folder)
+    paid = {"openrouter", *(known.opencode_name for known in PROVIDERS.values())}
+    return provider not in paid
+
+
 def _describe_keys(provider: str) -> str:
     """Return a pattern for the variables that can hold a provider's key."""
     company = provider.partition("-")[0]
@@ -222,6 +267,12 @@ def _read_config(environment: Mapping[str, str]) -> dict[str, Any] | None:
     text = environment.get(CONFIG, "")
     config = parse_jsonc(text)
     return config if config or "".join(text.split()) in ("", "{}") else None
+
+
+def _read_chosen_provider(environment: Mapping[str, str]) -> str:
+    """Return the provider of the model that its variable names, or nothing."""
+    model = as_object(_read_config(environment)).get("model", "")
+    return expand_variables(str(model), environment).partition("/")[0]
 
 
 def _add_options(config: dict[str, Any], provider: str, **defaults: str) -> None:

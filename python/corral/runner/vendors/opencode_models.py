@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from corral.core.shapes import as_list, as_object
 from corral.runner.vendors.default import HomePath
 from corral.runner.vendors.settings_files import parse_jsonc, read_settings
 
@@ -29,10 +30,31 @@ def read_configs(environment: Mapping[str, str], folder: Path) -> list[dict[str,
 
 
 def find_configured_model(environment: Mapping[str, str], folder: Path) -> str:
-    for config in reversed(read_configs(environment, folder)):
-        if model := config.get("model"):
-            return expand_variables(str(model), environment)
-    return ""
+    """Return the general `model`, or else that of the default agent, which ACP sessions ignore."""
+    configs = read_configs(environment, folder)
+    model = _find_setting(configs, "model")
+    if not model:
+        agent = str(_find_setting(configs, "default_agent") or "build")
+        model = _find_setting(configs, "agent", agent, "model")
+    return expand_variables(str(model or ""), environment)
+
+
+def names_own_provider(environment: Mapping[str, str], folder: Path) -> bool:
+    """Whether the settings enable or configure the provider at opencode.ai."""
+    configs = read_configs(environment, folder)
+    is_enabled = "opencode" in as_list(_find_setting(configs, "enabled_providers"))
+    return is_enabled or _find_setting(configs, "provider", "opencode") is not None
+
+
+def _find_setting(configs: Sequence[Mapping[str, Any]], *keys: str) -> object:
+    """Return the last value that the settings have under these nested keys, or None."""
+    for config in reversed(configs):
+        value: object = config
+        for key in keys:
+            value = as_object(value).get(key)
+        if value is not None:
+            return value
+    return None
 
 
 def expand_variables(text: str, environment: Mapping[str, str]) -> str:

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,6 +31,14 @@ class Provider(NamedTuple):
 
     def locate(self, environment: Mapping[str, str]) -> str:
         return environment.get(self.url_variable, "").strip() or self.url
+
+    def select_endpoints(
+        self, endpoints: "Sequence[Endpoint]", environment: Mapping[str, str]
+    ) -> "list[Endpoint]":
+        """Return the endpoints with one of its keys, or else its own server without a key."""
+        keyed = [endpoint for endpoint in endpoints if endpoint.variable in self.headers]
+        url = self.locate(environment)
+        return keyed or [endpoint for endpoint in endpoints if endpoint.url == url]
 
     def is_direct(self, environment: Mapping[str, str]) -> bool:
         """Whether there is a key, and it goes to the provider and not to a gateway."""

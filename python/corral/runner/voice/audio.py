@@ -1,24 +1,25 @@
-"""Recognise audio among attachments, and read its length from the container. No I/O."""
+"""Recognise audio among attachments, and read its length from the container."""
 
+import io
 import mimetypes
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from corral.core.wire.attachments import Attachment
-from corral.runner.voice import audio_lengths
+
+if TYPE_CHECKING:
+    from tinytag import TinyTag
+
+# Even compressed silence takes more. A file with less states a length that it cannot hold.
+BITS_PER_S_MIN: Final = 400
 
 _CONTAINERS: Final = re.compile(
     rb"(?P<ogg>OggS.{24,278}?(?:OpusHead|\x01vorbis))|(?P<wav>RIFF.{4}WAVE)|(?P<flac>fLaC)"
     rb"|(?P<m4a>.{4}ftypM4A)",
     re.DOTALL,
 )
+_RAW_AAC: Final = (b"\xff\xf1", b"\xff\xf9")  # tinytag would measure it as MP3
 _UNTYPED: Final = ("", "application/octet-stream", "application/ogg")
-_READERS: Final = {
-    "ogg": audio_lengths.read_ogg_s,
-    "wav": audio_lengths.read_wav_s,
-    "flac": audio_lengths.read_flac_s,
-    "m4a": audio_lengths.read_mp4_s,
-}
 
 
 def is_audio(attachment: Attachment) -> bool:
@@ -48,12 +49,38 @@ def choose_suffix(attachment: Attachment) -> str:
 
 
 def read_duration_s(body: bytes) -> float | None:
-    """Return the length of an Ogg, WAV, FLAC or MP4 file's audio, or None if it is unknown."""
-    container = "m4a" if body[4:8] == b"ftyp" else find_container(body)
-    if container is None:
+    """Return the length that a file states, or None if it states none or its size contradicts it.
+
+    A streamed file may state the largest possible length, and a part of a broadcast its position.
+    """
+    header = _read_header(body)
+    if header is None or not header.duration:
+        return None
+    bits_per_s_min: float = BITS_PER_S_MIN
+    if find_container(body) == "wav" and header.bitrate:  # which is constant, in kbit/s
+        bits_per_s_min = max(bits_per_s_min, header.bitrate * 1000)
+    if header.duration > len(body) * 8 / bits_per_s_min:
+        return None
+    return header.duration
+
+
+def estimate_duration_min_s(body: bytes) -> float:
+    """Return the length of uncompressed audio of this size, or 0 if the format does not tell it.
+
+    Compressed audio is longer still, so this bounds a streamed WAV or FLAC file from below.
+    """
+    header = _read_header(body)
+    if header is None or not (header.samplerate and header.channels and header.bitdepth):
+        return 0
+    return len(body) * 8 / (header.samplerate * header.channels * header.bitdepth)
+
+
+def _read_header(body: bytes) -> "TinyTag | None":
+    import tinytag  # here, to keep it out of an idle runner's memory
+
+    if body.startswith(_RAW_AAC):
         return None
     try:
-        length_s = _READERS[container](body)
-    except audio_lengths.UNKNOWN:
+        return tinytag.TinyTag.get(file_obj=io.BytesIO(body), tags=False)
+    except tinytag.TinyTagException:
         return None
-    return length_s if length_s > 0 else None

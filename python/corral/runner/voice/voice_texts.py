@@ -35,11 +35,19 @@ def clean_transcript(output: bytes) -> str:
 
 
 def check_length(file: Attachment, max_s: int) -> str:
-    """Return the problem of audio that is too long, or nothing."""
+    """Return the problem of audio that is too long, or nothing.
+
+    If a file's length is unknown, its size may still show that it is too long.
+    """
     duration_s = audio.read_duration_s(file.body)
-    if duration_s is None or duration_s < max_s + 1:
+    qualifier = ""
+    if duration_s is None:
+        duration_s = audio.estimate_duration_min_s(file.body)
+        qualifier = "at least "
+    if duration_s < max_s + 1:
         return ""
-    return f"it is {duration_s:.0f} s long, and audio_max_s is {max_s} s; send a shorter one"
+    length = f"{qualifier}{duration_s:.0f} s"
+    return f"it is {length} long, and audio_max_s is {max_s} s; send a shorter one"
 
 
 def is_only_audio(prompt: bytes, files: Sequence[Attachment]) -> bool:

@@ -75,7 +75,7 @@ TOOLS: Final = (
         inputSchema=_arguments(
             "turn_id",
             "text",
-            turn_id=_text("From the line 'Answer with: cowboy reply TURN_ID'."),
+            turn_id=_text("From the message's line 'Turn TURN_ID'."),
             text=_text("The whole reply."),
             state=_text("Default: completed. Use input_required to ask the sender a question.")
             | {"enum": ["completed", "input_required", "failed"]},

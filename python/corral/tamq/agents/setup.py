@@ -2,26 +2,49 @@
 
 `tamq setup` merges it into the agent's files. `tamq run` passes it as options instead. The `send`
 tool is never pre-approved, because it types into other sessions.
+
+Only the `reply` tool may reply without a prompt, because it sends nothing but the model's text. No
+agent's rule for a shell command can promise that: `cowboy reply` has `--file`, and the shell can
+fill in any argument from a file or a variable. `tamq ack` sends nothing to the message's sender.
 """
 
 import json
-import os
 import subprocess
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from corral.tamq.agents.config_files import Fragment, JsonFragment, TextFragment
+from corral.tamq.agents.config_files import Fragment, JsonFragment, TextFragment, read_outdated
 from corral.tamq.terminal import detect, profiles
 
 HELP_TIMEOUT_S: Final = 20.0
 APPROVED_TOOLS: Final = ("ack", "reply", "history")
-APPROVED_COMMANDS: Final = ("tamq ack", "cowboy reply")
+APPROVED_COMMANDS: Final = ("tamq ack",)
+# What `tamq setup` approved up to release 0.10. It now removes these, and the doctor names them.
+_CLAUDE_WIDE_RULE: Final = "Bash(cowboy reply:*)"
+_CODEX_WIDE_RULE: Final = 'prefix_rule(pattern=["cowboy", "reply"], decision="allow")'
+_GEMINI_WIDE_RULE: Final = 'commandPrefix = ["tamq ack", "cowboy reply"]'
 _COWBOY_VARIABLES: Final = ("COWBOY_CONFIG", "COWBOY_CONFIG_DIR", "COWBOY_RUNTIME_DIR")
 _CLAUDE_RULES: Final = (
     *(f"mcp__corral__{tool}" for tool in APPROVED_TOOLS),
     *(f"Bash({command}:*)" for command in APPROVED_COMMANDS),
 )
+
+
+class SavedRule(NamedTuple):
+    """A permission rule in one of an agent's files."""
+
+    agent: str
+    path: Path
+    text: str
+
+
+def find_wide_rules(environment: Mapping[str, str]) -> Iterator[SavedRule]:
+    """Yield the saved rules that let an agent run `cowboy reply` without asking."""
+    for agent, list_fragments in FRAGMENTS.items():
+        for fragment in list_fragments(["tamq", "mcp"], environment):
+            for text in read_outdated(fragment):
+                yield SavedRule(agent, fragment.path, text)
 
 
 def with_options(command: Sequence[str], server: Sequence[str]) -> list[str]:
@@ -82,56 +105,60 @@ def _claude_server(server: Sequence[str]) -> dict[str, object]:
     return {"mcpServers": {"corral": entry}}
 
 
-def _folder(variable: str, default: str = "") -> Path:
-    return Path(os.environ.get(variable) or Path.home() / default)
+def _folder(environment: Mapping[str, str], variable: str, default: str = "") -> Path:
+    home = Path(environment.get("HOME") or Path.home())
+    return Path(environment.get(variable) or home / default)
 
 
-def _codex(server: Sequence[str]) -> list[Fragment]:
-    home = _folder("CODEX_HOME", ".codex")
+def _codex(server: Sequence[str], environment: Mapping[str, str]) -> list[Fragment]:
+    home = _folder(environment, "CODEX_HOME", ".codex")
     rules = [
         f'prefix_rule(pattern={json.dumps(command.split())}, decision="allow")'
         for command in APPROVED_COMMANDS
     ]
     return [
         TextFragment(home / "config.toml", ["[mcp_servers.corral]", *_codex_server(server)]),
-        TextFragment(home / "rules/corral.rules", rules),
+        TextFragment(home / "rules/corral.rules", rules, {_CODEX_WIDE_RULE: ""}),
     ]
 
 
-def _claude(server: Sequence[str]) -> list[Fragment]:
+def _claude(server: Sequence[str], environment: Mapping[str, str]) -> list[Fragment]:
     permissions = {"permissions": {"allow": list(_CLAUDE_RULES)}}
+    state = _folder(environment, "CLAUDE_CONFIG_DIR") / ".claude.json"
+    settings = _folder(environment, "CLAUDE_CONFIG_DIR", ".claude") / "settings.json"
     return [
-        JsonFragment(_folder("CLAUDE_CONFIG_DIR") / ".claude.json", _claude_server(server)),
-        JsonFragment(_folder("CLAUDE_CONFIG_DIR", ".claude") / "settings.json", permissions),
+        JsonFragment(state, _claude_server(server)),
+        JsonFragment(settings, permissions, [_CLAUDE_WIDE_RULE]),
     ]
 
 
-def _gemini(server: Sequence[str]) -> list[Fragment]:
-    home = _folder("GEMINI_CLI_HOME") / ".gemini"
+def _gemini(server: Sequence[str], environment: Mapping[str, str]) -> list[Fragment]:
+    home = _folder(environment, "GEMINI_CLI_HOME") / ".gemini"
     allow = ("[[rule]]", 'decision = "allow"', "priority = 100")
+    prefixes = f"commandPrefix = {json.dumps(APPROVED_COMMANDS)}"
     policy = [
         *allow,
         'mcpName = "corral"',
         f"toolName = {json.dumps(APPROVED_TOOLS)}",
         *allow,
         'toolName = "run_shell_command"',
-        f"commandPrefix = {json.dumps(APPROVED_COMMANDS)}",
+        prefixes,
     ]
     entry = {"command": server[0], "args": server[1:]}
     return [
         JsonFragment(home / "settings.json", {"mcpServers": {"corral": entry}}),
-        TextFragment(home / "policies/corral.toml", policy),
+        TextFragment(home / "policies/corral.toml", policy, {_GEMINI_WIDE_RULE: prefixes}),
     ]
 
 
-def _opencode(server: Sequence[str]) -> list[Fragment]:
+def _opencode(server: Sequence[str], environment: Mapping[str, str]) -> list[Fragment]:
     permissions = {f"corral_{tool}": "allow" for tool in APPROVED_TOOLS} | {"corral_send": "ask"}
     settings = {"mcp": {"corral": {"type": "local", "command": server}}, "permission": permissions}
-    path = _folder("XDG_CONFIG_HOME", ".config") / "opencode/opencode.json"
+    path = _folder(environment, "XDG_CONFIG_HOME", ".config") / "opencode/opencode.json"
     return [JsonFragment(path, settings)]
 
 
-FRAGMENTS: Final[Mapping[str, Callable[[Sequence[str]], list[Fragment]]]] = {
+FRAGMENTS: Final[Mapping[str, Callable[[Sequence[str], Mapping[str, str]], list[Fragment]]]] = {
     "codex": _codex,
     "claude": _claude,
     "gemini": _gemini,

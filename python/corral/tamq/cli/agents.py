@@ -1,5 +1,6 @@
 """Commands that connect a coding agent to TAMQ: mcp and setup."""
 
+import os
 from typing import Final
 
 import click
@@ -38,7 +39,7 @@ def setup(context: click.Context, output: Output, agent: str, write: bool) -> No
     """Print or write an agent's configuration.
 
     AGENT is codex, claude, gemini or opencode. The configuration adds the MCP server and lets the
-    agent acknowledge and reply without asking. Quit the agent before you use --write.
+    agent use its tools ack and reply without asking. Quit the agent before you use --write.
 
     \b
     Examples:
@@ -51,7 +52,7 @@ def setup(context: click.Context, output: Output, agent: str, write: bool) -> No
     place = Target.of(context)
     if write and place.user is not None:
         raise UsageError("--write cannot be used with --user", hint="run it as that user")
-    fragments = FRAGMENTS[agent](commands.mcp_command(place.path))
+    fragments = FRAGMENTS[agent](commands.mcp_command(place.path), os.environ)
     files = {str(fragment.path): fragment.merged_into("") for fragment in fragments}
     if write:
         written = [str(path) for path in config_files.write(fragments)]

@@ -1,5 +1,7 @@
-"""The checks of `tamq doctor`: registry, socket, service, send path, sessions and messages."""
+"""The checks of `tamq doctor`: from the registry and the socket to sessions and messages."""
 
+import os
+import pwd
 import stat
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -8,6 +10,7 @@ from corral.core.diagnosis import findings
 from corral.core.errors import CorralError
 from corral.core.settings import load
 from corral.core.text import printable
+from corral.tamq.agents.setup import find_wide_rules
 from corral.tamq.cli.connect import Target
 from corral.tamq.domain import ENDPOINT_GONE
 from corral.tamq.protocol import frames
@@ -65,6 +68,26 @@ def _check_registry(_: Target) -> str:
     return f"{len(names)} repositories in {registry.path}"
 
 
+def _check_approvals(place: Target) -> str | findings.Finding:
+    """Find rules that let an agent send any file. This is the first check as the socket's owner."""
+    caller = os.geteuid()
+    place.become_owner()
+    environment: Mapping[str, str] = os.environ
+    if os.geteuid() != caller:
+        environment = {"HOME": pwd.getpwuid(os.geteuid()).pw_dir}
+    rules = list(find_wide_rules(environment))
+    if not rules:
+        return "'tamq setup' has left no rule that approves 'cowboy reply'"
+    places = "; ".join(f"{rule.path} has {rule.text}" for rule in rules)
+    commands = " and ".join(f"'tamq setup {rule.agent} --write'" for rule in rules)
+    return findings.warning(
+        "approvals",
+        "reply_rule_wide",
+        f"an agent can send any file with 'cowboy reply --file' without asking: {places}",
+        f"to remove that, quit the agent and run {commands} as its user",
+    )
+
+
 def _check_socket(place: Target) -> str:
     path = place.path
     try:
@@ -82,13 +105,11 @@ def _check_socket(place: Target) -> str:
 def _check_service(place: Target) -> str:
     pong = place.ask({"op": "ping"})
     frames.check_peer(pong)
+    place.require(frames.REPORTS)  # the other checks need a TAMQ that is at least this new
     return f"TAMQ {pong['instance']} speaks protocol {pong['protocol']}"
 
 
-def _check_send(place: Target) -> str | findings.Finding:
-    if frames.SEND_PROBE not in place.ask({"op": "ping"})["capabilities"]:
-        text = "not checked: the running TAMQ is an older release"
-        return findings.warning("send", "not_checked", text, "restart TAMQ")
+def _check_send(place: Target) -> str:
     place.ask({"op": "probe"})
     return "a test message was committed and removed"
 
@@ -102,7 +123,7 @@ def _check_sessions(place: Target) -> str | findings.Finding:
         shown = [
             f"{endpoint['endpoint_id']} is {endpoint['ready']} ({endpoint['ready_reason']}), with "
             f"{endpoint['open_messages']} open and the next deferred for "
-            f"{endpoint.get('deferred_s', '?')} s"
+            f"{endpoint['deferred_s']} s"
             for endpoint in blocked[:SESSIONS_SHOWN_MAX]
         ]
         raise FindingError("; ".join(shown), hint=f"run 'tamq screen {blocked[0]['endpoint_id']}'")
@@ -156,6 +177,7 @@ def _check_orphans(place: Target) -> str:
 
 _CHECKS: Final[Mapping[str, Callable[[Target], str | findings.Finding]]] = {
     "registry": _check_registry,
+    "approvals": _check_approvals,
     "socket": _check_socket,
     "service": _check_service,
     "send": _check_send,

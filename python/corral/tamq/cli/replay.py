@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from corral.core.files import find_encoding
 from corral.core.ids import hex_id
 from corral.tamq.errors import (
     AmbiguousEndpointError,
@@ -226,14 +227,15 @@ def _chunks(file: io.BufferedIOBase) -> Iterator[bytes]:
 
 
 def _as_utf8(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Transcode UTF-16, which Windows PowerShell writes."""
+    """Transcode a file with a byte order mark, such as the UTF-16 of Windows PowerShell."""
     first = next(chunks, b"")
     whole = itertools.chain([first], chunks)
-    if not first.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+    encoding = find_encoding(first)
+    if encoding == "utf-8":
         yield from whole
         return
     try:
-        for text in codecs.iterdecode(whole, "utf-16", "surrogatepass"):
+        for text in codecs.iterdecode(whole, encoding, "surrogatepass"):
             yield text.encode(errors="surrogatepass")
     except UnicodeDecodeError:
-        raise InvalidRequestError("the UTF-16 file ends in the middle of a character") from None
+        raise InvalidRequestError(f"the {encoding.upper()} file is cut off or damaged") from None

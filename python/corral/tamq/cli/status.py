@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from corral.core.cli import Output
-from corral.core.errors import UnavailableError
 from corral.core.text import printable
 from corral.tamq.cli.connect import Target, client_command
 from corral.tamq.protocol import frames
@@ -38,28 +37,13 @@ def status(context: click.Context, output: Output) -> None:
     output.show({"endpoints": sessions, "messages": counts}, "\n".join(map(printable, lines)))
 
 
-def _has_reports(target: Target) -> bool:
-    return frames.REPORTS in target.ask({"op": "ping"})["capabilities"]
-
-
 def count_messages(target: Target) -> dict[str, int]:
-    if _has_reports(target):
-        return dict(target.ask({"op": "counts"})["counts"])
-    # After an upgrade, an older TAMQ may still be running.
-    counts = dict.fromkeys(("pending", "awaiting_ack", "failed"), 0)
-    for state in counts:
-        request = {"op": "history", "state": state}
-        page = target.ask(request)
-        counts[state] = len(page["messages"])
-        while page["cursor"] is not None:
-            page = target.ask(request | {"cursor": page["cursor"]})
-            counts[state] += len(page["messages"])
-    return counts
+    target.require(frames.REPORTS)
+    return dict(target.ask({"op": "counts"})["counts"])
 
 
 def list_requests(query: "Query") -> dict[str, Any]:
     target = Target.of(click.get_current_context())
-    if not _has_reports(target):
-        raise UnavailableError("TAMQ runs an earlier release", hint="restart it")
+    target.require(frames.REPORTS)
     response = target.ask({"op": "requests", "query": asdict(query)})
     return {"ledgers": {"tamq": response["found"]}}

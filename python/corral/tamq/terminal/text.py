@@ -59,13 +59,13 @@ def escape_controls(text: str) -> str:
     return _CONTROLS.sub(_escape_match, text.replace("\r\n", "\n"))
 
 
-def escape_label(text: str, *, max_chars: int = SENDER_MAX_CHARS) -> str:
+def escape_label(text: str) -> str:
     """Format a header field: one line of limited length, with brackets and invisibles escaped."""
     shown = "".join(
         f"\\u{ord(char):04x}" if char in "[]" or unicodedata.category(char) in _UNSEEN else char
         for char in " ".join(text.split())
     )
-    return shown if len(shown) <= max_chars else shown[: max_chars - 1] + "…"
+    return shown if len(shown) <= SENDER_MAX_CHARS else shown[: SENDER_MAX_CHARS - 1] + "…"
 
 
 _UNSEEN: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})

@@ -23,7 +23,6 @@ from corral.tamq.terminal.text import Paste, is_rendering, resembles, squeeze
 
 # Blanks between the cursor and what a shell shows at the right edge (zsh's RPROMPT).
 RIGHT_PROMPT_GAP = 4
-BOX_FOOTER_MAX_LINES = composer.BOX_FOOTER_MAX_LINES
 WORKING_LINES = 24  # searched above the composer: activity, plan and queued messages
 
 

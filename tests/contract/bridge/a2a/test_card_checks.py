@@ -1,11 +1,15 @@
 """`a2a-bridge card` and doctor find each fault in an agent card, and accept a valid one."""
 
+import json
+
 import pytest
 
-from corral.bridge.a2a.card_checks import check_agent, check_target
+from corral.bridge.a2a.card import parse
+from corral.bridge.a2a.card_checks import check_agent, check_card, check_target
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import Target
 from corral.core.diagnosis.findings import Severity
+from corral.gateway.card import build_card
 from tests.contract.bridge.a2a.kit import AGENT, serve_agent
 
 
@@ -54,6 +58,19 @@ async def test_faults(tmp_path, options, code):
     assert codes(report) == [code]
     assert not report.healthy
     assert all(finding.hint for finding in report.findings)
+
+
+@pytest.mark.suite("quick")
+@pytest.mark.parametrize(
+    ("version", "is_gateway", "is_outdated"),
+    [("0.9.0", True, True), ("0.10.0", True, False), ("0.9.0", False, False), ([], True, False)],
+)
+def test_only_corrals_gateway_before_0_10_is_outdated(version, is_gateway, is_outdated):
+    served = build_card(AGENT, "/", retention_s=60) | {"version": version}
+    if not is_gateway:
+        del served["capabilities"]["extensions"][1:]  # any agent may be idempotent
+    findings = check_card(Target(AGENT, "http://localhost/"), parse(json.dumps(served).encode()))
+    assert ("gateway_outdated" in [finding.code for finding in findings]) == is_outdated
 
 
 async def test_an_unreachable_agent_and_an_invalid_url(tmp_path):

@@ -12,7 +12,7 @@ from corral.local.servers import synapse
 from corral.local.stack.bridge import BRIDGE, POSTGRES, SERVER_NAME, SYNAPSE, BridgeStack, ghost_of
 from corral.local.stack.topology import passable_base
 from tests.contract.bridge.encryption import test_conversations as encrypted
-from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import OPEN_REGISTRATION, ready_to_start
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -35,7 +35,7 @@ async def test_typed_mentions_follow_ups_and_replies(bridge, alice, bob, group):
 
 class Accounts(BridgeStack):
     def _synapse_options(self):
-        return synapse.Options(SERVER_NAME, self.facts["synapse_port"])
+        return synapse.Options(SERVER_NAME, self.facts["synapse_port"], overrides=OPEN_REGISTRATION)
 
     async def start(self, *names):
         if not names:

@@ -18,15 +18,17 @@ from corral.core.wire.decisions import APPROVAL_KEY
 from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers import wait
 from corral.local.servers.ports import LOOPBACK, free_port
-from corral.local.stack.bridge import BRIDGE, BridgeStack, Options, ghost_of
+from corral.local.stack.bridge import BRIDGE, Options, ghost_of
 from tests.crash.test_bridge_matrix_kills import Killed
+from tests.harness.bridge.homeserver import OPEN_REGISTRATION
 from tests.harness.bridge.nio_person import TIMEOUT_S
+from tests.harness.bridge.warm_stack import WarmStack
 
 ECHO, SCRIBE, VAULT, DIGEST = map(ghost_of, ("echo", "scribe", "vault", "digest"))
 ATTACHMENT_MAX_BYTES = 1_000
 APPROVAL = "approval"  # a state in a script: a question that is marked as the gateway marks one
 RATES = ("sender_rate_per_min", "sender_burst", "room_rate_per_min", "room_burst")
-SYNAPSE = {"bcrypt_rounds": 4}  # every test registers new users
+SYNAPSE = OPEN_REGISTRATION | {"bcrypt_rounds": 4}  # every test registers new users
 
 
 def avatar():
@@ -95,7 +97,7 @@ class Deployment:
         self.killed = Killed(self.stack)
 
     def build_stack(self, options):
-        stack = BridgeStack(options)
+        stack = WarmStack(options)
         stack.homeserver.options.registrations[0]["io.element.msc4190"] = True
         stack.homeserver.write()
         return stack

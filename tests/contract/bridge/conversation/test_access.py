@@ -153,18 +153,13 @@ async def test_no_plaintext_answer_overtakes_the_news_of_encryption(bridge, alic
     await alice.sees(direct, ECHO, NOTICES["room_encrypted"])
 
 
-async def test_an_upgraded_ledger_warns_and_a_missing_ping_is_no_fault(bridge, blockbuster):
+async def test_a_missing_ping_is_no_fault(bridge, blockbuster):
     blockbuster.deactivate()  # doctor is a command, not a service
-    bridge.failing["/ping"] = 404, "M_UNRECOGNIZED"
-    assert "access_open" not in bridge.log()
     async with bridge.bridge_down():
-        await bridge.sql.execute("UPDATE bridge_access SET open_by_default = true")
+        bridge.failing["/ping"] = 404, "M_UNRECOGNIZED"
     found = {one.check: one for one in await diagnose(bridge.stack.settings)}
     await wait.until_true(lambda: "no appservice ping" in bridge.log(), TIMEOUT_S, "the ping")
-    async with bridge.bridge_down():
-        await bridge.sql.execute("UPDATE bridge_access SET open_by_default = false")
-    assert (found["access"].code, found["delivery"].level) == ("access_open", "ok")
-    assert "access_open" in bridge.log()
+    assert found["delivery"].level == "ok"
 
 
 @pytest.mark.suite("ci")

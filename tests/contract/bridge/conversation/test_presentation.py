@@ -6,7 +6,7 @@ import nio
 import pytest
 
 from corral.bridge.matrix.messages import PLACEHOLDER, WAITING_SIGN
-from corral.local.say import Conversation
+from corral.local.saying.conversation import Conversation
 from corral.local.servers.matrix_client import Person
 from tests.contract.bridge.conversation.deployment import ECHO, VAULT
 from tests.harness.bridge.nio_person import TIMEOUT_S, ok, shown

@@ -13,6 +13,7 @@ from corral.local.stack import bridge as bridge_stack
 from tests.contract.bridge.conversation.deployment import Deployment
 from tests.contract.bridge.homeservers.conftest import scratch_folder
 from tests.harness.bridge.encrypted_stack import Member, encryption_on, secret_text
+from tests.harness.bridge.homeserver import OPEN_REGISTRATION
 from tests.harness.bridge.nio_person import shown
 
 
@@ -51,7 +52,9 @@ async def test_an_encrypted_chat_across_servers_survives_a_kill(monkeypatch):
     with scratch_folder() as folder:
         make_certificate(folder)
         bridge = Deployment(folder, encryption=True, welcome=False, allowed_senders=[f"@*:{away}"])
-        other = synapse.Synapse(folder / "away", synapse.Options(server_name=away))
+        other = synapse.Synapse(
+            folder / "away", synapse.Options(server_name=away, overrides=OPEN_REGISTRATION)
+        )
         for server in (bridge.stack.homeserver, other):
             federate(server, folder, names)
         await asyncio.to_thread(other.start)

@@ -18,7 +18,7 @@ from corral.bridge.encryption.account_signer import AccountSigner
 from corral.bridge.encryption.protocol import Identity
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.settings import AgentSettings
-from corral.local import cross_signing
+from corral.local.accounts import cross_signing
 
 BOT = "@bot:hs.test"
 OTHER = "@other:hs.test"

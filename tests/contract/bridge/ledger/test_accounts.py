@@ -21,7 +21,7 @@ from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.matrix.api import HomeserverError
 from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
 from corral.bridge.settings import AgentSettings
-from corral.local import take_over
+from corral.local.starting import take_over
 from tests.contract.bridge.ledger.chat import SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, SMALL, mention
 from tests.contract.bridge.ledger.stub_homeserver import SYNC_EVENTS, refuse

@@ -11,7 +11,6 @@ from corral.bridge import ports
 from corral.bridge.diagnosis import faults
 from corral.bridge.incoming import Mention
 from corral.bridge.ledger import admin, automatic_retries, explanations, listing
-from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.bridge.scheduler import loop
 from corral.bridge.scheduler.automatic_retries import _list_turn
 from corral.core.clock import wall_ms
@@ -77,7 +76,10 @@ def script_failures(agent):
         if name not in facts:
             return response
         notice, failure = facts[name]
-        return ports.Task(replace(response.view, notice=notice, text="It failed.", failure=failure))
+        view = replace(response.view, notice=notice, text="It failed.", failure=failure)
+        return ports.Task(
+            replace(view, auto_continue=bool(failure.safe_stop_ms or failure.obstacle))
+        )
 
     agent.send = fail
 
@@ -85,7 +87,7 @@ def script_failures(agent):
 @pytest.fixture(autouse=True)
 def gateway(chat, monkeypatch):
     monkeypatch.setattr(loop, "INTERVAL_S", 0.05)
-    chat.agent.card_answer = ports.Card("agent", "1.0", chat=True, has_commands=True)
+    chat.agent.card_answer = ports.Card("agent", "1.0", chat=True)
     script_failures(chat.agent)
 
 
@@ -282,11 +284,11 @@ async def test_a_retry_yields_to_a_later_mode(chat):
     chat.agent.card_answer = replace(chat.agent.card_answer, approval_timeout_s=60)
     await chat.start()
     await fail(chat, "!mode auto\nfail limit")
-    for command, prompt in (("!mode", "!mode auto\nfail limit"), ("!mode plan", "fail limit")):
+    for command, is_changed in (("!mode", False), ("!mode plan", True)):
         await chat.ask(command, room=DIRECT)
         await make_due(chat)
-        assert chat.prompts[-1] == prompt
-    assert chat.agent.sends[-1].chat.mode_changed
+        assert chat.prompts[-1] == "!mode auto\nfail limit"
+        assert chat.agent.sends[-1].chat.mode_changed == is_changed
 
 
 @quick
@@ -369,20 +371,11 @@ async def oversleep(chat, _request):
     await chat.ledger.execute(DUE.replace("now()", "now() - interval '61 min'"))
 
 
-async def roll_back(chat, _request):
-    """An older bridge's claim does not know `retry_at`."""
-    claim = WORK["claim"].replace(" AND retry_at IS NULL", "")
-    await chat.wait_for_row(
-        claim.replace("$2::interval", "$2::text::interval"), "old", "0", 1, 9, [], []
-    )
-
-
 @pytest.mark.parametrize(
     ("event", "notice"),
     [
         pytest.param("stop", "Canceled by", marks=quick),
         pytest.param("reply later", "a later request", marks=quick),
-        pytest.param(roll_back, "rolled back", marks=quick),
         *((event, "Canceled by") for event in ("!cancel", delete, react)),
         *((text, "has changed") for text in ("!new", "/clear", "!project a", "!handoff accept")),
         ("!retry in 2h", "will run again"),

@@ -16,11 +16,10 @@ pytestmark = pytest.mark.suite("ci")
 WORK = "task inf work"
 POSTED = "SELECT count(*) = count(done_at) FROM bridge_room_notices WHERE kind <> 'waiting'"
 FOR_AGENT = [command for command in COMMANDS if command.handler is not Handler.BRIDGE]
-OLD_GATEWAY = Card("agent", "1.0", chat=True, steering=True, approval_timeout_s=600)
 
 
 def make_card(kind=AgentKind.ACP, **fields):
-    return Card("agent", "1.0", steering=True, has_commands=True, declared_kind=kind, **fields)
+    return Card("agent", "1.0", steering=True, declared_kind=kind, **fields)
 
 
 def draw_command(rng):
@@ -201,14 +200,18 @@ async def test_a_bare_now_means_the_latest_request(chat, seed, number):
 
 
 @pytest.mark.suite("quick")
-async def test_a_setting_with_a_request_waits_and_never_reaches_an_older_runner(chat):
-    await start_work(chat, OLD_GATEWAY)
+async def test_an_outdated_gateway_finishes_its_task_and_gets_the_next_after_its_upgrade(chat):
+    running = await start_work(chat)
+    chat.agent.card_answer = make_card(is_outdated_gateway=True)
     request = await write(chat, "!mode plan\nreply refactor")
     chat.agent.finish()
-    assert await chat.outcome(request) == "task_rejected"
-    assert chat.find_posts("Nothing was run", DIRECT)
+    assert await chat.outcome(running) == "answered"
+    assert await chat.outcome(request) == "run_failed"
+    notice = await chat.wait_for_post("needs Corral 0.10 or newer", DIRECT)
+    assert "!retry" in notice["content"]["body"]
+    assert chat.prompts == [WORK]
     chat.agent.card_answer = make_card()
-    assert await ask(chat, "!mode plan\nreply refactor") == "answered"
+    assert await ask(chat, "!retry") == "answered"
     assert chat.prompts == [WORK, "!mode plan\nreply refactor"]
 
 

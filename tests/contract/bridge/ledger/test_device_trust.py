@@ -105,6 +105,23 @@ async def test_a_member_reads_only_the_replies_of_their_stay_even_after_a_room_u
     assert (list(bob.read(new)), list(carol.read(new))) == ([], ["moved"])
 
 
+async def test_nothing_of_an_encrypted_room_moves_to_an_unencrypted_replacement(chat):
+    alice = Phone(chat, ALICE)
+    await start(chat)
+    new = "!plain:example.org"
+    chat.server.create_room(new, ALICE, predecessor={"room_id": ROOM})
+    await chat.deliver(chat.server.set_state(ROOM, "m.room.tombstone", replacement_room=new))
+    await chat.deliver(chat.server.set_member(new, SCOUT))
+    await alice.ask("@scout reply secret")
+    assert (list(alice.read()), chat.find_posts("secret", new)) == (["secret"], [])
+    await chat.ask("@scout reply x", room=new)
+    assert [sent.context_id for sent in chat.agent.sends] == [None, None]
+
+    digest = {"when": "every 1h", "agent": "scout", "room": ROOM, "prompt": "reply x"}
+    await start(chat, schedules={"digest": digest})
+    assert await chat.wait_for_row("SELECT room_id FROM bridge_schedules") == ROOM
+
+
 async def test_the_room_key_rotates_as_often_as_the_room_asks(chat):
     alice = Phone(chat, ALICE)
     await start(chat, {"rotation_period_msgs": 2})

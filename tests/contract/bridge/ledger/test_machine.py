@@ -95,17 +95,6 @@ async def test_a_restored_job_is_not_reported_as_not_run(bridge):
     assert (bridge.peers.rooms.said(), bridge.peers.agent.sends) == (["NOTICE may_have_run"], [])
 
 
-async def test_a_worker_without_room_state_still_replies(bridge, monkeypatch):
-    rooms = bridge.peers.rooms
-    monkeypatch.setattr(rooms, "homeserver", lambda: None)
-    await bridge.stop()
-    async with Bridge(bridge.target, bridge.peers) as plain:
-        await plain.receive(mention("a", text="show color"))
-        await plain.answer()
-        await plain.quiet()
-    assert rooms.said()[:2] == ["color: blue", "ARTIFACT diff"]
-
-
 async def test_an_unreachable_card_is_tried_again_before_any_attempt(one_target: Target) -> None:
     async with Bridge(one_target, attempts_max=10_000) as bridge:
         bridge.peers.agent.card_answer = Unreachable("timeout")

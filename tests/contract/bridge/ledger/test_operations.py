@@ -243,7 +243,9 @@ async def test_the_watches_of_idle_agents_share_a_connection(one_target):
 
     agents = SimpleNamespace(list_late=list_late, card=card, sends_late_output=lambda _: True)
     async with Ledger(one_target, len(ghosts)) as ledger:
-        watcher = LateWatcher(ledger, agents, Limits(), refusal=None, counts=None)
+        watcher = LateWatcher(
+            ledger, agents, Limits(), refusal=None, counts=None, label_owners=None
+        )
         watching = asyncio.create_task(watcher.run(ghosts, active, gateways=ghosts))
         active.set()
         for _ in range(3):

@@ -16,6 +16,7 @@ from corral.bridge.ledger import late
 from corral.bridge.ledger.conversations import Conversations
 from corral.bridge.limits import AllowList, Policy, Rate
 from corral.bridge.matrix.directory import RoomDirectory
+from corral.bridge.origins import FORGE_ORIGINS
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM, mention
@@ -34,7 +35,8 @@ LIMITS = {
     "spent budget": Limits(budgets=Budgets({(Scope.AGENT, "scout"): Budget(runs=0)})),
 }
 FULL, SPENT = "queue_room_capacity_rejected", "agent_budget_exhausted"
-ORIGINS = [origin for origin in Origin if origin is not Origin.PULL]  # see test_pulls.py
+# test_pulls.py and test_issue_tasks.py have the others.
+ORIGINS = [origin for origin in Origin if origin not in FORGE_ORIGINS]
 # What becomes of a job whose agent asks Alice a question, for a message, a schedule, a webhook
 # and late output. A hook is the operator's, so it runs. Late output has done its work already.
 OUTCOMES = {

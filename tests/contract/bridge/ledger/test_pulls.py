@@ -9,8 +9,7 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.chat import pull_texts
 from corral.bridge.intake import room_notices
-from corral.bridge.ledger import admin
-from corral.bridge.ledger.worker_lock import SQL as WORK
+from corral.bridge.ledger import admin, pull_stops
 from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind
 from corral.core.wire import pulls, work
@@ -161,6 +160,24 @@ async def test_a_stopped_task_gets_only_notices_until_a_later_request_pushes(cha
     await runner.request()
     await runner.settle("review")
     assert runner.events == ["review"]
+
+
+async def test_a_repeated_push_event_keeps_the_chat_and_its_stop_in_silence(chat, runner):
+    await chat.start()
+    await runner.request("fail limit")
+    await chat.write("!stop", room=DIRECT)
+    await chat.wait_for_row(IDLE)
+    await runner.settle("push", EventKind.PUSHED)
+    await chat.ledger.execute(PURGE)
+    for name in ("renewal", "another"):
+        await chat.ledger.execute(
+            "UPDATE bridge_pulls SET changed_at = changed_at - '80 days'::interval"
+        )
+        await chat.ledger.execute(pull_stops.SQL["purge"], room_notices.LINK_RETENTION)
+        await runner.settle(name, EventKind.PUSHED)
+    await runner.settle("check")
+    [notice] = chat.find_posts("News", DIRECT)
+    assert STOPPED in notice["content"]["body"]
 
 
 @pytest.mark.parametrize("word", [pytest.param("!stop", marks=quick), "stop"])
@@ -365,23 +382,6 @@ async def test_a_pull_request_moves_with_its_room(chat, runner):
     await chat.wait_for_row("SELECT room_id = $1 FROM bridge_pulls", new)
     await runner.settle("check", audience=(digest_user(ALICE),))
     assert chat.find_posts("mended check", new)
-
-
-async def test_an_older_bridge_finishes_a_sent_turn_and_drops_the_rest(chat, runner):
-    runner.scripts["first"] = "ask x"
-    await chat.start()
-    await runner.request()
-    await runner.emit("first")
-    await chat.wait_for_question()
-    await runner.emit("queued")
-    await chat.stop()
-    assert "claims = claims + 1" in WORK["claim"]
-    claim = """UPDATE bridge_delegations SET lease_owner = 'old', lease_expires_at = now()
-                WHERE terminal_at IS NULL RETURNING pull_event, origin, state, reason"""
-    assert sorted(map(tuple, await chat.ledger.fetch(claim))) == [
-        ("first", "late", "awaiting_input", None),
-        ("queued", "late", "reply_pending", "nothing_to_report"),
-    ]
 
 
 async def test_the_overview_answers_at_once_and_keeps_forge_text_plain(chat, runner):

@@ -67,14 +67,12 @@ async def test_a_retry_repeats_the_latest_request_with_its_follow_ups(chat):
 
 
 @pytest.mark.suite("ci")
-@pytest.mark.parametrize("is_supported", [True, False])
-async def test_a_diff_or_its_refusal_does_not_hide_a_failure(chat, is_supported):
-    chat.agent.card_answer = ports.Card("agent", "1.0", chat=True, steering=is_supported)
+async def test_a_diff_does_not_hide_a_failure(chat):
+    chat.agent.card_answer = ports.Card("agent", "1.0", chat=True, steering=True)
     await chat.start()
     await fail(chat, "fail limit docs")
     await chat.ask("@scout !diff")
-    assert bool(chat.find_posts("not supported by this agent")) != is_supported
-    assert ("!diff" in chat.prompts) == is_supported
+    assert "!diff" in chat.prompts
     await chat.ask("!retry")
     assert await list_named(chat, "retry repeats:") == ["fail limit docs"]
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from datetime import timedelta
 
 import pytest
@@ -369,9 +370,24 @@ async def test_a_schedule_is_out_of_reach_of_other_rooms_agents_and_unprompted_r
     assert [row["schedule_id"] for row in await admin.list_schedules(bridge.pool)] == [name]
 
 
+@pytest.mark.suite("quick")
+async def test_a_text_with_a_second_time_is_not_stored_and_each_reading_can_be_copied(bridge):
+    refusal = await command(bridge, "!schedule quiet daily at 5pm deploy on Friday to staging \n")
+    assert refusal.startswith('Not scheduled: the text names a time too, "on Friday".')
+    assert "no schedules" in await command(bridge, "!schedules")
+    daily, weekly = re.findall(r"```\n(.*)\n```", refusal)
+    confirmation = await command(bridge, daily)
+    assert confirmation.startswith("Schedule `")
+    assert "at 17:00 every day, quiet" in confirmation
+    assert confirmation.endswith("\ndeploy on Friday to staging\n```")
+    confirmation = await command(bridge, weekly)
+    assert "at 17:00 on Friday, quiet" in confirmation
+    assert confirmation.endswith("\ndeploy to staging\n```")
+
+
 async def test_a_confirmation_begins_with_what_may_be_misread(bridge):
-    typed = await command(bridge, "!schedule quiet daily at 5:30 deploy to staging on Friday \n")
-    assert "`!schedule quiet at 5:30 on Friday: TEXT`" in typed
+    typed = await command(bridge, "!schedule quiet daily at 5:30: deploy to staging on Friday \n")
+    assert typed.startswith("It runs at 05:30 in the morning.")
     wanted = {"when": "daily at 5:30", "prompt": "deploy to staging on Friday"}
     data = json.dumps({SCHEDULE_KEY: [wanted]}).encode()
 
@@ -382,8 +398,8 @@ async def test_a_confirmation_begins_with_what_may_be_misread(bridge):
     await bridge.receive(mention("a"))
     await bridge.quiet()
     [proposed] = await notices(bridge)
+    assert proposed.startswith('"on Friday" was not read as the time.')
     for text in (typed, proposed):
-        assert text.startswith('"on Friday" was not read as the time.')
         assert "05:30 in the morning" in text
         assert "at 05:30 every day" in text
         assert text.endswith("\ndeploy to staging on Friday\n```")

@@ -10,7 +10,6 @@ from corral.bridge import ports
 from corral.bridge.intake import room_notices
 from corral.bridge.intake.background import queries
 from corral.bridge.ledger import admin, background, conversations, dependents, explanations
-from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.bridge.worker import steering
 from corral.core.clock import wall_ms
 from corral.core.wire import work
@@ -361,17 +360,6 @@ async def test_a_retry_that_comes_while_the_notice_is_posted_goes_first(
     await chat.write("!retry", room=DIRECT)
     may_finish.set()
     assert (await list_all_prompts(chat))[1:] == ["fail command,ok", PUSH]
-
-
-async def test_an_older_bridge_does_not_run_a_dependent_message(chat, queue):
-    _, message = await queue("fail kill,ok", PUSH)
-    claim = WORK["claim"].replace(" AND wait_cause IS DISTINCT FROM 'behind_failure'", "")
-    claim = claim.replace("$2::interval", "$2::text::interval")
-    await chat.wait_for_row(claim, "old", "0", 1, 9, [], [])
-    await chat.wait_for_post("rolled back")
-    await make_due(chat)
-    await chat.ask("!retry", **reply(message))
-    assert chat.prompts[1:] == ["fail kill,ok", PUSH]
 
 
 @pytest.mark.parametrize("room", [DIRECT, ROOM])

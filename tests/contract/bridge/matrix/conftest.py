@@ -17,6 +17,7 @@ from corral.local.servers.postgres import PostgresServer, find_postgres
 from corral.local.servers.synapse import Options, Synapse, find_python
 from tests.harness import postgres
 from tests.harness.bridge.homeserver import (
+    OPEN_REGISTRATION,
     Endpoint,
     client_options,
     ready_to_start,
@@ -66,7 +67,9 @@ def shared_homeserver(
     tmp_path_factory: pytest.TempPathFactory, synapse_python: Path, appservice_port: int
 ) -> Iterator[Synapse]:
     """Shared, on SQLite. It may deliver events of earlier tests, so check only your own rooms."""
-    options = Options(registrations=[build_document(registration(appservice_port))])
+    options = Options(
+        registrations=[build_document(registration(appservice_port))], overrides=OPEN_REGISTRATION
+    )
     with Synapse(tmp_path_factory.mktemp("synapse"), options, synapse_python) as running:
         yield running
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.local.say import Conversation
+from corral.local.saying.conversation import Conversation
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person, shown
 from corral.local.stack.agent_host import AGENT_NAME, GatewaySide

@@ -1,5 +1,6 @@
 """Run the bridge tutorial's commands verbatim and check their output."""
 
+import asyncio
 import json
 import os
 import re
@@ -17,12 +18,19 @@ import asyncpg
 import pytest
 
 from corral.local.servers import wait
+from corral.local.servers.matrix_client import MatrixError, Person
 from corral.local.servers.synapse import PYTHON_VARIABLE
 from tests.contract.local.kit import Shell
 
 ROOT = Path(__file__).parents[4]
 PAGE = ROOT / "docs/tutorial/first-mention.md"
 TIMEOUT_S = 180.0
+ECHO = "@echo:corral.test"
+# The entry script, without the installation of its environments.
+ENTRY = """#!/bin/sh
+if [ "$1" = a2a-bridge ]; then shift; exec {python} -P -m corral.bridge.main "$@"; fi
+exec {python} -P -m corral.main "$@" --dir .corral/bridge
+"""
 SHOWN = re.compile(
     r"```bash\n\./corral say (?P<arguments>[^\n]+)\n```\n```text\n(?P<shown>.*?)```", re.DOTALL
 )
@@ -188,3 +196,30 @@ def test_the_tutorials_health_commands_find_every_service(work: Path, name: str)
     assert f"\n./corral {name}\n" in PAGE.read_text()
     lines = json.loads(Shell(work).run(name, "--json").stdout)["lines"]
     assert {line["service"] for line in lines} == {"a2a-bridge", "corral-gateway", "cowboy"}
+
+
+async def test_nobody_signs_up_and_the_owner_adds_a_person(work: Path) -> None:
+    base = work / ".corral" / "bridge"
+    url = f"http://127.0.0.1:{json.loads((base / 'facts.json').read_text())['synapse_port']}"
+    async with Person(url, "stranger") as stranger:
+        for request in (stranger.register(), stranger.call("POST", "/register?kind=guest", {})):
+            with pytest.raises(MatrixError, match="HTTP 403"):
+                await request
+
+    entry = work / "corral"
+    entry.write_text(ENTRY.format(python=shlex.quote(sys.executable)))
+    entry.chmod(0o700)
+    steps = re.search(r"## Add a person.*?```bash\n(.*?)```", PAGE.read_text(), re.DOTALL)[1]
+    owner = Shell(work, program=("bash", "-ec"))
+    password, *changes = (await asyncio.to_thread(owner.run, steps)).stdout.splitlines()
+    assert "created @kim:corral.test" in changes
+    async with Person(url, "kim") as kim:
+        await kim.login(password)
+        room_id = await kim.create_room(invite=[ECHO])
+        await wait.until_async(lambda: kim.joined(room_id, [ECHO]), TIMEOUT_S, "echo to join")
+        await kim.say(room_id, "hello")
+        await kim.until(
+            room_id,
+            lambda event: (event["sender"], event["content"].get("body")) == (ECHO, "hello"),
+            "the reply",
+        )

@@ -16,6 +16,7 @@ from corral.core.errors import StorageError
 from corral.local.servers import synapse, wait
 from corral.local.servers.matrix_client import Person
 from tests.harness.bridge.homeserver import (
+    OPEN_REGISTRATION,
     SERVER_NAME,
     Endpoint,
     Holding,
@@ -174,6 +175,7 @@ async def test_on_postgresql_ids_continue_after_a_restart(
     options = synapse.Options(
         registrations=[build_document(registration(endpoint.port))],
         database={"name": "psycopg2", "args": {**address, "cp_min": 1, "cp_max": 5}},
+        overrides=OPEN_REGISTRATION,
     )
     with synapse.Synapse(tmp_path / "synapse", options, synapse_python) as server:
         async with (

@@ -8,7 +8,13 @@ from corral.bridge.ports import Joined
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person
 from corral.local.servers.synapse import Options, Synapse
-from tests.harness.bridge.homeserver import Endpoint, client_options, held_back, registration
+from tests.harness.bridge.homeserver import (
+    OPEN_REGISTRATION,
+    Endpoint,
+    client_options,
+    held_back,
+    registration,
+)
 
 TIMEOUT_S = 30.0
 # Delays the first read that finds no backlog, until another transaction is stored.
@@ -41,7 +47,9 @@ async def test_a_message_sent_as_the_backlog_empties_is_delivered(tmp_path, syna
         {"module": "slow_read.SlowRead", "config": {"marker": str(marker)}},
     ]
     options = Options(
-        registrations=[build_document(registration(endpoint.port))], settings={"modules": modules}
+        registrations=[build_document(registration(endpoint.port))],
+        settings={"modules": modules},
+        overrides=OPEN_REGISTRATION,
     )
     with Synapse(tmp_path, options, synapse_python) as server:
         async with (

@@ -27,6 +27,7 @@ from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, Person
 from corral.local.servers.synapse import Options, Synapse
 from tests.harness.bridge.homeserver import (
+    OPEN_REGISTRATION,
     Endpoint,
     client_options,
     held_back,
@@ -127,7 +128,7 @@ async def test_a_long_answer_is_split_into_events_that_fit(
 async def test_a_429_carries_its_delay(tmp_path: Path, synapse_python: Path) -> None:
     slow = {"rc_message": {"per_second": 0.1, "burst_count": 1}}
     limited = build_document(registration(1)) | {"rate_limited": True}
-    options = Options(registrations=[limited], settings=slow)
+    options = Options(registrations=[limited], settings=slow, overrides=OPEN_REGISTRATION)
     with Synapse(tmp_path / "slow", options, synapse_python) as server:
         async with (
             Person(server.url, "alice") as alice,
@@ -222,6 +223,7 @@ async def test_a_ping_flushes_what_a_homeserver_holds_back(
     endpoint = Endpoint()  # not the fixture, to which the shared homeserver delivers
     options = Options(
         registrations=[build_document(registration(endpoint.port))],
+        overrides=OPEN_REGISTRATION,
         retry_first_ms=LONGEST_PAUSE_MS,
         retry_max_ms=LONGEST_PAUSE_MS,
     )

@@ -22,8 +22,8 @@ from tests.contract.tamq.terminal.panes import Agent, Tmux, soon, wake
 ATTACH = """
 import asyncio, json, os, pathlib, sys
 from corral.tamq.terminal import address
-from corral.tamq.terminal.attach import discover, pane_of
-found = asyncio.run(discover(*pane_of(os.environ)))
+from corral.tamq.terminal.attach import pane_of, resolve_pane
+found = asyncio.run(resolve_pane(*pane_of(os.environ)))
 pathlib.Path(sys.argv[1]).write_text(json.dumps(address.as_dict(found)))
 """
 

@@ -31,7 +31,9 @@ let
   # Only the versions that services/python/libraries.nix compares are real.
   versions = {
     aiosqlite = "0.21.0";
+    chardet = "5.2.0";
     cronsim = "2.7";
+    genai-prices = "0.0.67";
     mautrix = "0.21.0";
     mcp = "1.27.0";
     pyte = "0.8.2";
@@ -45,11 +47,13 @@ let
     "attrs"
     "click"
     "cryptography"
+    "h11"
     "hatchling"
     "hiredis"
     "httpx"
     "httpx-sse"
     "hypothesis"
+    "idna"
     "jsonschema"
     "markdown-it-py"
     "mkdocs-material"
@@ -69,6 +73,7 @@ let
     "sse-starlette"
     "starlette"
     "tomlkit"
+    "truststore"
     "typing-extensions"
     "typing-inspection"
     "uvicorn"

@@ -170,3 +170,13 @@ def test_a_picture_is_shown_as_one() -> None:
     )
     link = Artifact("a", "page", url="https://example.org/x")
     assert "https://example.org/x" in SAY.artifact(PLACE, link, None, our_id="i")["body"]
+
+
+@pytest.mark.parametrize(
+    "text", ["Fixed.", "Pull request 6: fixed.", "**Pull request 6:** fixed.", "Pull request 60: x"]
+)
+def test_a_follow_ups_reply_names_its_pull_request_once(text):
+    place = locate_job("!r", "", None, "pull", "6")
+    (reply,) = SAY.answer(place, text, failed=False, our_id="i")
+    assert reply["body"].count("Pull request 6:") == 1
+    assert reply["body"].endswith(text)

@@ -2,7 +2,6 @@
 
 import pytest
 
-from corral.bridge.diagnosis.checks import LedgerFacts, check_bridged_access
 from corral.bridge.matrix import portals
 from corral.bridge.settings import BridgeSettings
 from corral.core.settings import load
@@ -31,31 +30,20 @@ def test_a_portals_state_reveals_its_remote_people(network, bot, remote, john_is
 
 
 @pytest.mark.parametrize(
-    ("settings", "agent", "old_ledger", "admitted"),
+    ("settings", "agent", "admitted"),
     [
-        ({}, {}, False, False),
-        ({"allowed_senders": ["@*:hs"]}, {}, False, False),
-        ({"allowed_senders": ["@*:hs", "@signal_2:hs"]}, {}, False, False),
-        ({"allowed_senders": ["@*:hs", "@signal_1:hs"]}, {}, False, True),
-        ({}, {"allowed_senders": ["@signal_*:hs"]}, False, True),
-        ({"allowed_senders": []}, {}, False, True),
-        ({"allowed_senders": []}, {"allowed_senders": ["@*:hs"]}, False, False),
-        ({"exclude_bridged_users": False}, {}, False, True),
-        ({}, {}, True, True),
-        ({"exclude_bridged_users": True}, {}, True, False),
+        ({}, {}, False),
+        ({"allowed_senders": ["@*:hs"]}, {}, False),
+        ({"allowed_senders": ["@*:hs", "@signal_2:hs"]}, {}, False),
+        ({"allowed_senders": ["@*:hs", "@signal_1:hs"]}, {}, True),
+        ({}, {"allowed_senders": ["@signal_*:hs"]}, True),
+        ({"allowed_senders": []}, {}, True),
+        ({"allowed_senders": []}, {"allowed_senders": ["@*:hs"]}, False),
+        ({"exclude_bridged_users": False}, {}, True),
     ],
 )
-def test_a_remote_person_must_be_listed(settings, agent, old_ledger, admitted):
+def test_a_remote_person_must_be_listed(settings, agent, admitted):
     agents = {"scout": {"url": "http://agent", **agent}}
     loaded = load(BridgeSettings, **REQUIRED, **settings, agents=agents)
-    policy = loaded.intake_policy(admits_bridged=old_ledger)
+    policy = loaded.intake_policy()
     assert (policy.access_refusal("@signal_1:hs", "!room", "scout") is None) is admitted
-
-
-def test_the_doctor_warns_about_an_old_ledger_until_the_operator_chooses():
-    old = LedgerFacts(admits_bridged=True)
-    assert [item.code for item in check_bridged_access(old, chosen=False)] == [
-        "bridged_users_admitted"
-    ]
-    assert not [*check_bridged_access(old, chosen=True)]
-    assert not [*check_bridged_access(LedgerFacts(), chosen=False)]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from corral.core.errors import StorageError
-from corral.cowboy.config import schema_text
+from corral.cowboy.config_schema import schema_text
 from tests.unit.cowboy.cli.conftest import FakeDaemon, Host, Run, source_status
 from tests.unit.cowboy.config import samples
 

@@ -7,8 +7,8 @@ import pytest
 
 from corral.core.errors import ConfigError, UsageError
 from corral.core.settings import load
+from corral.core.system import sockets
 from corral.cowboy.settings import (
-    SOCKET_PATH_MAX_BYTES,
     CowboySettings,
     RedisEndpoint,
     agent_username,
@@ -61,10 +61,10 @@ def test_a_hostile_agent_reaches_no_path(name: str) -> None:
 
 
 def test_socket_paths_are_taken_at_the_limit_and_refused_one_past() -> None:
-    room = SOCKET_PATH_MAX_BYTES - len("/scout/control.sock")
+    room = sockets.PATH_MAX_BYTES - len("/scout/control.sock")
     fits, too_long = Path("/" + "r" * (room - 1)), Path("/" + "r" * room)
     path = load(CowboySettings, runtime_dir=fits).control_socket("scout")
-    assert len(str(path)) == SOCKET_PATH_MAX_BYTES == 107
+    assert len(str(path)) == sockets.PATH_MAX_BYTES == 107
     with pytest.raises(ConfigError, match=r"^runtime_dir: the socket .* of 108 bytes"):
         load(CowboySettings, runtime_dir=too_long).control_socket("scout")
     # Bytes count, not characters.

@@ -218,7 +218,7 @@ class TestFiles:
 
     @pytest.mark.parametrize(
         ("data", "says"),
-        [(b"", "not JSON"), (b"\xff\xfe", "not UTF-8 at byte 0"), (b"[]", "JSON object")],
+        [(b"", "not JSON"), (b"\xff\x80", "not UTF-8 at byte 0"), (b"[]", "JSON object")],
     )
     def test_a_fault_of_the_whole_file_begins_with_its_path(
         self, tmp_path: Path, data: bytes, says: str

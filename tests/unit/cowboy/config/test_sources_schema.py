@@ -7,7 +7,8 @@ import jsonschema
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.cowboy.config import json_schema, parse_sources
+from corral.cowboy.config import parse_sources
+from corral.cowboy.config_schema import json_schema
 from tests.unit.cowboy.config import samples
 from tests.unit.cowboy.config.samples import BAD, GOOD, HOSTILE_NAMES, Bad, Document
 

@@ -9,7 +9,6 @@ import pytest
 from corral.core.diagnosis.findings import Result, is_healthy
 from corral.cowboy.doctor import checks as diagnosis
 from corral.cowboy.doctor.checks import (
-    ANOMALIES,
     CHECKS,
     CLOCK_AHEAD_MAX_MS,
     CLOCK_STEP_MAX_S,
@@ -28,6 +27,7 @@ from corral.cowboy.doctor.facts import (
     StreamFacts,
     TamqFacts,
 )
+from corral.cowboy.source_faults import ANOMALIES
 
 NOW_MS = 1_796_000_000_000
 UUID = "0f6c1f60-1111-4222-8333-444455556666"

@@ -33,7 +33,8 @@ FATE = attrgetter(
     "state", "intent", "outcome", "slot", "outbox_id", "dead_id", "terminal_at_ms", "attempt",
     "starts", "effect", "content", "body",
 )  # fmt: skip
-EXTRAS = ("approval", "reply_fields", "wants_reports", "active_at_ms")  # not in a turn's row
+# Not in a turn's row.
+EXTRAS = ("approval", "reply_fields", "wants_reports", "active_at_ms", "task_cost", "chat")
 WHOLE = attrgetter(*(field.name for field in dataclasses.fields(Turn) if field.name not in EXTRAS))
 
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from corral.core.wire import status_facts
+from corral.core.wire import issues, status_facts
 from corral.core.wire.pulls import EventKind, PullEvent
 from corral.cowboy.engine import late_turns, outgoing
 from corral.runner.protocol.messages import Late, RunResult
@@ -53,3 +53,25 @@ def test_only_late_output_carries_an_event_of_a_pull_request():
         encoded = dict(zip(fields[::2], fields[1::2], strict=True)).get(status_facts.FACTS_FIELD)
         facts.append((turn.late, status_facts.decode(encoded or "").pull_event))
     assert facts == [(False, None), (True, event)]
+
+
+@pytest.mark.parametrize("outcome", ["completed", "input_required", "agent_error"])
+def test_any_result_of_an_issue_task_names_its_pull_request_but_no_label(outcome):
+    pull = issues.Result(pull_number=3, pull_url="https://forge.test/pulls/3")
+    label = issues.LabelEvent(
+        id="e1", kind=issues.LabelKind.ADDED, project="shop", repository="r", number=1
+    )
+    result = replace(REPORT, outcome=outcome, issue_result=pull.encode())
+    model = ModelDeployment()
+    request = model.turn(stages.running(model))
+    machine = model.driver.machine
+    labelled = replace(result, label_event=label.encode())
+    model.post(lambda: machine.on_finished(request.id, request.attempt, labelled))
+    model.driver.commit(fail=False)
+    (turn,) = machine.turns.open.values()
+    turn.wants_reports = True
+    fields = outgoing.outbox_fields(turn, auto_continue=True)
+    assert fields[::2].count(status_facts.FACTS_FIELD) == 1
+    facts = status_facts.decode(fields[fields.index(status_facts.FACTS_FIELD) + 1])
+    assert (facts.issue_result, facts.label_event) == (pull, None)
+    assert (facts.failure is not None) == (outcome == "agent_error")

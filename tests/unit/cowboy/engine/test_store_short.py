@@ -90,7 +90,8 @@ def values(of: Turn) -> dict[str, Any]:
 
 def test_the_table_of_other_values_has_every_field() -> None:
     in_turn_extras = {"chat", "approval", "attachments", "reply_fields", "wants_reports"}
-    assert set(OTHERWISE) | FIXED | in_turn_extras | {"active_at_ms"} == set(FIELDS)
+    not_stored = {"active_at_ms", "task_cost"}
+    assert set(OTHERWISE) | FIXED | in_turn_extras | not_stored == set(FIELDS)
 
 
 def test_the_common_turn_is_written_by_the_short_statement(

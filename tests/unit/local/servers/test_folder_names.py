@@ -3,7 +3,7 @@
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.local import up_options
+from corral.local.starting import options as up_options
 
 
 @pytest.mark.parametrize(

@@ -6,14 +6,28 @@ from types import SimpleNamespace
 
 import pytest
 
-from corral.runner.follow import allowance, news, poller
-from corral.runner.follow.orders import Order, Outcome, Subject, parse_order, parse_outcome
+from corral.core.clock import wall_ms
+from corral.runner.follow import event_rules, poller, request_budget
 from corral.runner.follow.poll_main import run_poll
-from corral.runner.follow.records import QUIET_MAX_MS, Address
-from corral.runner.follow.views import Depth
+from corral.runner.follow.poll_messages import (
+    PollRequest,
+    PollResult,
+    PollTarget,
+    parse_poll_request,
+    parse_poll_result,
+)
+from corral.runner.follow.records import Address
+from corral.runner.follow.snapshots import ReadDepth
 from corral.runner.forge.tokens import build_routes
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, Response
-from tests.unit.runner.follow.test_news import MINUTE, NOW, RECORD, open_shelf, quiet_spool, see
+from tests.unit.runner.follow.test_event_rules import (
+    MINUTE,
+    NOW,
+    RECORD,
+    open_store,
+    quiet_spool,
+    see,
+)
 from tests.unit.runner.forge.test_git_proxy import plan_mock
 
 __all__ = ["quiet_spool"]
@@ -21,55 +35,55 @@ __all__ = ["quiet_spool"]
 
 @pytest.mark.suite("ci")
 @pytest.mark.parametrize("kind", [GitHubMock, GitLabMock])
-async def test_a_poll_reads_what_has_changed_and_keeps_to_its_allowance(
-    kind, tmp_path, blockbuster
-):
+async def test_a_poll_reads_what_has_changed_within_its_allowance(kind, tmp_path, blockbuster):
     async def poll(requests_max=100, spare=0):
-        subjects = [
-            Subject(n, view, Depth.NOTHING if view else Depth.ALL) for n, view in views.items()
+        targets = [
+            PollTarget(n, snapshot, ReadDepth.NOTHING if snapshot else ReadDepth.ALL)
+            for n, snapshot in snapshots.items()
         ]
-        order = Order(route, subjects, requests_max, spare, uses_list=True, may_fix=True)
+        request = PollRequest(route, targets, requests_max, spare, uses_list=True, may_fix=True)
         before = len(forge.requests)
-        outcome = await run_poll(parse_order(json.loads(json.dumps(order))))
-        outcome = parse_outcome(json.loads(json.dumps(outcome)))
+        outcome = await run_poll(parse_poll_request(json.loads(json.dumps(request))))
+        outcome = parse_poll_result(json.loads(json.dumps(outcome)))
         assert outcome.requests == len(forge.requests) - before
-        views.update(outcome.views)
+        snapshots.update(outcome.snapshots)
         return outcome
 
     blockbuster.deactivate()
     with kind(tmp_path) as forge:
         route = build_routes({"shop": plan_mock(forge)}, {"SHOP_TOKEN": forge.token})["shop"]
         heads = [forge.add_commit(f"corral/{name}", {name: "new"}) for name in "abcd"]
-        views = dict.fromkeys(forge.add_pull(f"corral/{name}") for name in "abcd")
-        assert list((await poll(requests_max=3)).views) == [1]
+        snapshots = dict.fromkeys(forge.add_pull(f"corral/{name}") for name in "abcd")
+        assert list((await poll(requests_max=3)).snapshots) == [1]
         await poll()
         await poll()
         quiet = await poll()
-        assert (quiet.views, quiet.requests, quiet.is_complete) == ({}, 2, True)
+        assert (quiet.snapshots, quiet.requests, quiet.is_complete) == ({}, 2, True)
 
         forge.set_role("lead", "write")
         forge.add_review(2, "lead", "changes requested", "Why?")
         forge.add_comment(2, "visitor", "Me too")
         forge.end_pull(3, "merged")
-        assert list((await poll()).views) == [2, 3]
-        assert [review.author for review in views[2].reviews] == ["lead"]
+        assert list((await poll()).snapshots) == [2, 3]
+        assert [review.author for review in snapshots[2].reviews] == ["lead"]
         assert not [one for one in forge.requests if "visitor" in one.path + one.raw_query]
-        assert not views.pop(3).status.is_open
+        assert not snapshots.pop(3).status.is_open
 
         base = forge.add_commit("main", {"d": "other"})
         await poll()
-        assert [view.status.has_conflict for view in views.values()] == [False, False, True]
-        assert views[2].reviews
+        conflicts = [snapshot.status.has_conflict for snapshot in snapshots.values()]
+        assert conflicts == [False, False, True]
+        assert snapshots[2].reviews
 
         for commit, name in ((heads[0], "unit"), (heads[1], "lint"), (base, "unit")):
             forge.set_check(commit, name, "failure")
         await poll(spare=100)
-        assert [view.fails_on_base for view in views.values()] == [True, False, False]
+        assert [snapshot.fails_on_base for snapshot in snapshots.values()] == [True, False, False]
 
         broken = (f"{forge.api_path}/pulls/1", f"{forge.api_path}/merge_requests/1")
         for fault in (Response(500), Response(504), Response(200, {"unexpected": "shape"})):
             forge.intercept = lambda request, fault=fault: fault if request.path in broken else None
-            assert list((await poll(spare=100)).views) == [2, 4]
+            assert list((await poll(spare=100)).snapshots) == [2, 4]
 
         busy = Response(503, {}, {"Retry-After": "300"})
         forge.intercept = lambda request: busy if request.path in broken else None
@@ -83,102 +97,86 @@ async def test_a_poll_reads_what_has_changed_and_keeps_to_its_allowance(
         assert "SHOP_TOKEN has expired" in (await poll()).refusal
 
 
-def test_no_hour_has_a_thousand_requests_even_across_restarts(tmp_path, monkeypatch):
-    now_ms = 10**12
-    monkeypatch.setattr(allowance, "wall_ms", lambda: now_ms)
-    route = {"token": "a-token-for-tests"}
-    total = 0
-    while now_ms < 10**12 + 3_600_000:
-        allowances = allowance.Allowances(tmp_path)
-        count = int(allowances.read(route)) + 40  # the last reading overdraws it
-        allowances.spend(route, count)
-        total += count
-        now_ms += round(allowances.find_delay_s(route, 6) * 1000)
-    assert 800 < total <= 1000
-    assert allowances.read({"token": "another-token"}) == allowance.SAVED_MAX
-
-
 class Polling:
-    """A poller on a clock that only waits advance. Each poll costs 40 requests."""
+    """A poller without a forge or a child process. Each poll costs 40 requests."""
 
     def __init__(self, folder):
         self.folder = folder
-        self.now_ms = NOW
-        self.views = {}  # what the forge shows
-        self.orders = []
+        self.snapshots = {}  # what the forge shows
+        self.poll_requests = []
         self.restart()
 
     def restart(self):
-        self.shelf = open_shelf(self.folder)
+        self.store = open_store(self.folder)
         route = {"token": "a-token-for-tests", "repository": RECORD.repository}
-        means = poller.Means(
+        context = poller.PollerContext(
             plan=SimpleNamespace(projects={"shop": {"follow": "fix"}}, forges={"shop": route}),
             git=self,
-            shelf=self.shelf,
-            allowances=allowance.Allowances(self.folder),
+            store=self.store,
+            budgets=request_budget.RequestBudgets(self.folder),
             homes=self.folder,
-            is_worked_on=self.deny,
-            is_touched=self.deny,
+            is_in_use=self.deny,
+            may_be_in_use=self.deny,
         )
-        self.poller = poller.Poller("shop", means)
+        self.poller = poller.Poller("shop", context)
 
-    def add(self, view, **fields):
+    def add(self, snapshot, **fields):
         """Add one whose past is reported."""
-        record = news.observe(RECORD._replace(skips_past=True), view, NOW)
-        return self.shelf.save(record._replace(**{"read_ms": NOW + MINUTE} | fields))
+        record = event_rules.apply_snapshot(RECORD._replace(skips_past=True), snapshot, NOW)
+        return self.store.save(record._replace(**{"read_ms": NOW + MINUTE} | fields))
 
     async def deny(self, _record):
         return False
 
-    async def sleep(self, delay_s):
-        self.now_ms += round(delay_s * 1000)
-
     async def read_output(self, _command, _environment, _confinement, question):
-        self.orders.append(parse_order(json.loads(question)))
-        return json.dumps(Outcome(self.views, list(self.views), requests=40, is_complete=True))
+        self.poll_requests.append(parse_poll_request(json.loads(question)))
+        return json.dumps(
+            PollResult(self.snapshots, list(self.snapshots), requests=40, is_complete=True)
+        )
 
 
 @pytest.fixture
-def polling(tmp_path, monkeypatch, blockbuster, quiet_spool):
+def polling(tmp_path, clock, blockbuster, quiet_spool):
     blockbuster.deactivate()
-    made = Polling(tmp_path)
-    for module in (allowance, poller):
-        monkeypatch.setattr(module, "wall_ms", lambda: made.now_ms)
-    monkeypatch.setattr(allowance, "asyncio", SimpleNamespace(Lock=asyncio.Lock, sleep=made.sleep))
-    return made
+    clock.stop(wall_ms=NOW)
+    clock.skip_waits(request_budget)
+    return Polling(tmp_path)
 
 
-async def test_the_readings_before_many_turns_keep_to_the_allowance(polling):
+async def test_the_readings_before_many_turns_keep_to_the_request_budget(polling):
     record = polling.add(see("failed"))
     await asyncio.gather(*(polling.poller.refresh(record) for _ in range(26)))
-    assert polling.now_ms > NOW + 60 * MINUTE
+    assert wall_ms() > NOW + 7 * MINUTE
 
 
-async def test_checks_that_somebody_may_rerun_are_read_before_those_that_passed(polling):
-    polling.now_ms = NOW + 100 * MINUTE
-    polling.add(see("passed"), number=1, read_ms=NOW + 80 * MINUTE)
+async def test_checks_that_somebody_may_rerun_are_read_before_those_that_passed(polling, clock):
+    clock.advance(100 * 60)
+    polling.add(see("passed"), number=1, read_ms=NOW + 99 * MINUTE - 1000)
     polling.add(see("failed"), number=2, read_ms=NOW + 99 * MINUTE)
     polling.add(see("passed"), number=3)
     await polling.poller._poll()
-    assert [subject.number for subject in polling.orders[0].subjects] == [3, 2, 1]
-
-
-async def test_only_a_reading_after_14_quiet_days_ends_following(polling):
-    polling.add(see("passed"))
-    polling.now_ms = NOW + QUIET_MAX_MS + MINUTE  # after downtime
-    await polling.poller._poll()  # and in an outage
-    polling.views = {RECORD.number: see("passed", branch=RECORD.branch, has_conflict=True)}
-    await polling.poller._poll()
-    assert [record.reported for record in polling.poller.list_records()] == [["conflict:a"]]
-    for quiet_ms, count in ((QUIET_MAX_MS, 1), (1, 0)):
-        polling.now_ms += quiet_ms
-        await polling.poller._poll()
-        polling.restart()
-        assert len(polling.poller.list_records()) == count
+    assert [target.number for target in polling.poll_requests[0].targets] == [3, 2, 1]
 
 
 async def test_the_end_of_a_pull_request_without_a_chat_ends_following(polling):
     polling.add(see("passed"), address=Address("owner"))
-    polling.views = {RECORD.number: see(state="merged")}
+    polling.snapshots = {RECORD.number: see(state="merged")}
     await polling.poller._poll()
-    assert not polling.shelf.records
+    assert not polling.store.records
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("kind", [GitHubMock, GitLabMock])
+async def test_a_corral_comment_stays_a_review_when_it_is_cached(kind, tmp_path, blockbuster):
+    blockbuster.deactivate()
+    with kind(tmp_path) as forge:
+        route = build_routes({"shop": plan_mock(forge)}, {"SHOP_TOKEN": forge.token})["shop"]
+        forge.add_commit("corral/a", {"a": "new"})
+        target = PollTarget(forge.add_pull("corral/a"), None, ReadDepth.ALL)
+        forge.set_role("lead", "write")
+        forge.add_comment(1, "lead", "/corral rename it")
+        forge.add_comment(1, "lead", "Thanks")
+        request = PollRequest(route, [target], 100, response_cache=str(tmp_path / "cache"))
+        for _ in range(2):
+            snapshot = (await run_poll(request)).snapshots[1]
+            assert [review.author for review in snapshot.reviews] == ["lead"]

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import contextlib
 import hashlib
 import zlib
 from functools import partial
@@ -37,6 +38,14 @@ def plan_mock(mock, *remotes):
 
 @pytest.fixture
 async def proxy(request, tmp_path, blockbuster):
+    blockbuster.deactivate()
+    with getattr(request, "param", GitHubMock)(tmp_path / "forge") as mock:
+        async with open_proxy(mock, tmp_path) as opened:
+            yield opened
+
+
+@contextlib.asynccontextmanager
+async def open_proxy(mock, tmp_path):
     async def run(script):
         script = f"exec 2>&1; git clone -q {url} clone; cd clone; {script}"
         process = await asyncio.create_subprocess_shell(
@@ -52,20 +61,17 @@ async def proxy(request, tmp_path, blockbuster):
     def list_steps():
         return [entry.step for entry in read_entries(route["journal"])[0]]
 
-    blockbuster.deactivate()
     connector = aiohttp.TCPConnector(force_close=True)
-    with getattr(request, "param", GitHubMock)(tmp_path / "forge") as mock:
-        route = build_routes({"shop": plan_mock(mock)}, {"SHOP_TOKEN": mock.token})["shop"]
-        route |= {"branch": "corral/1", "journal": str(tmp_path / "journal")}
-        route |= {"home": str(tmp_path / "home"), "chat_mark": str(tmp_path / "serves-chat")}
-        async with (
-            aiohttp.ClientSession(
-                connector=connector, request_class=client.VerifiedRequest
-            ) as http,
-            RawTestServer(partial(serve_forge, route, http)) as server,
-        ):
-            url = f"http://127.0.0.1:{server.port}/git/{mock.repository}.git"
-            yield SimpleNamespace(mock=mock, route=route, run=run, send=send, list_steps=list_steps)
+    route = build_routes({"shop": plan_mock(mock)}, {"SHOP_TOKEN": mock.token})["shop"]
+    route |= {"branch": "corral/1", "journal": str(tmp_path / "journal")}
+    route |= {"home": str(tmp_path / "home"), "chat_mark": str(tmp_path / "serves-chat")}
+    route["search_path"] = GIT_ENV["PATH"]
+    async with (
+        aiohttp.ClientSession(connector=connector, request_class=client.VerifiedRequest) as http,
+        RawTestServer(partial(serve_forge, route, http)) as server,
+    ):
+        url = f"http://127.0.0.1:{server.port}/git/{mock.repository}.git"
+        yield SimpleNamespace(mock=mock, route=route, run=run, send=send, list_steps=list_steps)
 
 
 def format_push(*refs, end=b"0000PACK"):

@@ -6,7 +6,6 @@ from unittest.mock import AsyncMock
 from corral.runner.forge import conversations, home_branches
 from corral.runner.forge.journal import Entry, Step, record_intent
 from corral.runner.forge.lookups import Lookups
-from corral.runner.forge.push_texts import Finding
 from corral.runner.forge.status import Status
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
@@ -36,10 +35,10 @@ async def test_a_repeated_push_revives_a_branch_that_the_server_lacked(tmp_path,
     route = enter_home(Channel(tmp_path / "channels", "chat"), "owner")
     push = Entry(Step.PUSHING, "corral/own", "1" * 40)
     git = AsyncMock()
-    git.read_output.return_value = json.dumps({push.branch: Finding(Status(commit=""))})
+    git.read_output.return_value = json.dumps({push.branch: Status(commit="")})
     lookups = Lookups(git)
     record_intent(route["journal"], push)
-    await lookups.ask(route, {push.branch: ()}, wants_checks=False)
+    await lookups.ask(route, [push.branch], wants_checks=False)
     assert lookups.list_current(route) == []
     record_intent(route["journal"], push)
     assert lookups.list_current(route) == [push.branch]

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from corral.local.servers.ports import free_port
-from corral.runner.forge import openings
+from corral.runner.forge import pull_opening
 from corral.runner.forge.api.github import GitHub
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, MockPull, Response
@@ -116,7 +116,7 @@ def test_nothing_is_opened_without_a_record(agent, forge, monkeypatch):
     def refuse(*_):
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(openings, "record_intent", refuse)
+    monkeypatch.setattr(pull_opening, "record_intent", refuse)
     assert "No space left" in agent.open(status=69)
     assert not forge.pulls
 
@@ -209,8 +209,9 @@ def test_wait_names_what_no_push_can_change(agent, forge):
     forge.set_check(agent.head, "unit", "skipped")
     assert "No check has run" in agent.run("wait", status=2)
     forge.set_check(agent.head, "unit", "success")
-    forge.add_cancelled_twin(agent.head)
-    assert "which is no failure: unit" in agent.run("wait")
+    if forge.kind == "github":  # on GitLab, only one pipeline counts
+        forge.add_cancelled_twin(agent.head)
+        assert "which is no failure: unit" in agent.run("wait")
     forge.set_check(agent.head, "deploy", "waiting")
     assert "until a person acts: deploy" in agent.run("wait", status=3)
 
@@ -269,7 +270,24 @@ def test_a_follow_up_only_counts_what_no_writer_has_written(agent, forge):
     assert "EVIL" not in shown
     assert "The task" in shown
     assert shown.count("Rename it") == shown.count("has written them: 2 more.") == 2
-    assert "only adds commits" in agent.open(status=64)
+
+
+@on_both
+def test_a_follow_up_corrects_the_texts_until_a_person_edits_one(agent, forge):
+    agent.open("--body", "The task")
+    agent.route["follow_up"] = {"number": 1, "branch": BRANCH}
+    pull = forge.get_pull(1)
+    assert "only the title and description" in agent.open("--base", "main", status=64)
+    for text in ("Better", "Best"):
+        assert agent.open("--title", text, "--body", text).startswith("Updated.")
+        assert (pull.title, pull.body) == (text, text)
+    pull.body = "A person's words"
+    assert "a person may have changed" in agent.open("--body", "Ours", status=64)
+    follow_up = agent.route.pop("follow_up")
+    agent.open()  # a person's request, which leaves the description
+    agent.route["follow_up"] = follow_up
+    assert "a person may have changed" in agent.open("--body", "Ours", status=64)
+    assert pull.body == "A person's words"
 
 
 def test_token_follows_no_redirect(agent, forge):
@@ -288,7 +306,7 @@ def test_token_follows_no_redirect(agent, forge):
 @in_ci
 def test_newest_workflow_run_counts_even_without_jobs(agent, forge):
     forge.set_check(agent.head, "unit", "failure")
-    old = {"id": 1, "check_suite_id": 1, "workflow_id": 1, "name": "CI"}
+    old = {"id": 1, "check_suite_id": 1, "workflow_id": 1, "name": "CI", "event": "push"}
     old |= {"status": "completed", "conclusion": "failure"}
     new = old | {"id": 2, "check_suite_id": 2, "status": "queued", "conclusion": None}
     statuses = []
@@ -308,6 +326,7 @@ def test_newest_workflow_run_counts_even_without_jobs(agent, forge):
 def test_merged_results_count_only_for_their_commit(agent, forge):
     agent.open()
     pipeline = {"id": 1, "sha": "abc", "ref": "refs/merge-requests/1/merge", "status": "success"}
+    pipeline["project_id"] = 1
     parents = ["an earlier commit"]
     details = forge._format_pull(forge.get_pull(1)) | {"head_pipeline": pipeline}
     bodies = {

@@ -7,6 +7,8 @@ from corral.runner.protocol.forge_route import Upstream
 from tests.harness.forge.mocks import GitHubMock, MockPull
 from tests.harness.forge.pull_commands import BRANCH, start_agent
 
+EARLIER = "corral/9f8e"
+
 
 @pytest.fixture
 def forge(tmp_path):
@@ -38,22 +40,34 @@ def test_gitlabs_form_is_in_the_fork():
     assert link.endswith("source_branch%5D=corral%2F1&merge_request%5Btarget_branch%5D=a%26b")
 
 
+def merge_base(forge, base):
+    forge.add_commit(base)
+    forge.pulls.append(MockPull(1, base, "main", "Release", ""))
+    forge.end_pull(1, "merged")
+
+
+def test_a_released_branch_stays_the_base_and_the_model_is_told_once(agent, forge):
+    merge_base(forge, "develop")
+    agent.route.update(base="develop", is_base_derived=True)
+    assert "develop looks merged" in agent.open()
+    assert forge.pulls[1].base == "develop"
+    assert "looks merged" not in agent.open()
+
+
 @pytest.mark.parametrize(
     ("is_derived", "has_moved", "target"),
     [
         (True, False, "main"),
-        pytest.param(True, True, "feature", marks=pytest.mark.suite("ci")),
-        pytest.param(False, False, "feature", marks=pytest.mark.suite("ci")),
+        pytest.param(True, True, EARLIER, marks=pytest.mark.suite("ci")),
+        pytest.param(False, False, EARLIER, marks=pytest.mark.suite("ci")),
     ],
 )
-def test_a_merged_base_gives_way_unless_it_is_named_or_in_use(
+def test_a_merged_base_of_corrals_gives_way_unless_it_is_named_or_in_use(
     agent, forge, is_derived, has_moved, target
 ):
-    forge.add_commit("feature")
-    forge.pulls.append(MockPull(1, "feature", "main", "Feature", ""))
-    forge.end_pull(1, "merged")
+    merge_base(forge, EARLIER)
     if has_moved:
-        forge.add_commit("feature")
-    agent.route.update(base="feature", is_base_derived=is_derived)
-    agent.open()
+        forge.add_commit(EARLIER)
+    agent.route.update(base=EARLIER, is_base_derived=is_derived)
+    assert "looks merged" not in agent.open()
     assert forge.pulls[1].base == target

@@ -14,14 +14,14 @@ from corral.runner.acp.machine.signs import GOAL_PAUSE_MS, TIMER_DELAY_MS
 from corral.runner.supervision.process_table import Process
 from corral.runner.vendors.work_signs import Ended, Result, Started, Turn, TurnFailed
 
-CLAUDE = events.Traits(
+CLAUDE = events.AgentTraits(
     starts_own_turns=True,
     reports_all_calls=True,
     can_restore=True,
     can_end_program=True,
     has_timers=True,
 )
-CODEX = events.Traits(reports_all_calls=True, can_restore=True)
+CODEX = events.AgentTraits(reports_all_calls=True, can_restore=True)
 TIMER_S = 20
 QUIET_S = 2.1
 ERROR = "overloaded"

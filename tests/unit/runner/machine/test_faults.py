@@ -193,7 +193,7 @@ def test_the_cancel_of_a_request_that_was_not_sent_spares_the_previous_ones_time
     claude.answer("set_timer")
     claude.feed(events.Claimed())
     claude.feed(events.RequestAccepted(b"bob", Chat()))
-    claude.feed(events.CancelRequested(events.Scope.REQUEST))
+    claude.feed(events.CancelRequested(events.CancelScope.REQUEST))
     claude.feed(events.PromptEnded("cancelled"))
     claude.settle()
     assert claude.state.closing is None

@@ -34,9 +34,9 @@ def ignore(*_):
         (stop_notes, "send_note", ignore, "rule 1: .* after (its|the) stop"),
         (signs, "cancel_own_turn", ignore, "rule 1: .* after (its|the) stop"),
         (cancels, "_adopt_earlier_attempts", ignore, "rule 1: .* runs after the stop"),
-        (waits, "note_refusal", ignore, "rule 2: .* before an own turn's retry"),
-        (signs, "find_cause", lambda state: state.starter, "rule [13]: "),
-        (work, "keep_unread_news", ignore, "rule 4: nobody has learnt"),
+        (waits, "add_waiting_turn", ignore, "rule 2: .* before an own turn's retry"),
+        (signs, "find_cause", lambda state: state.background_origin, "rule [13]: "),
+        (work, "take_over_unread_endings", ignore, "rule 4: nobody has learnt"),
     ],
     ids=lambda value: value if str(value).isidentifier() else "",
 )

@@ -3,7 +3,7 @@
 import pytest
 
 from corral.runner.acp.machine import prompts, restarts
-from corral.runner.acp.machine.restarts import Changes
+from corral.runner.acp.machine.restarts import ProcessChanges
 from tests.unit.runner.machine.agent import CLAUDE
 from tests.unit.runner.machine.test_faults import Script
 
@@ -11,29 +11,29 @@ from tests.unit.runner.machine.test_faults import Script
 @pytest.mark.parametrize(
     ("changes", "when_idle", "with_work"),
     [
-        (Changes(), False, False),
-        (Changes(has_died=True), True, True),
-        (Changes(has_lost_directory=True), True, True),
-        (Changes(has_terminal_messages=True), True, False),
-        (Changes(has_lost_server=True), True, False),
-        (Changes(has_new_settings=True), True, False),
+        (ProcessChanges(), False, False),
+        (ProcessChanges(has_died=True), True, True),
+        (ProcessChanges(has_lost_directory=True), True, True),
+        (ProcessChanges(has_terminal_messages=True), True, False),
+        (ProcessChanges(has_lost_server=True), True, False),
+        (ProcessChanges(has_new_settings=True), True, False),
     ],
 )
 def test_a_change_replaces_the_process(changes, when_idle, with_work):
     claude = Script(CLAUDE)
     claude.answer()
-    assert restarts.is_due(claude.look(), changes) == when_idle
+    assert restarts.needs_restart(claude.look(), changes) == when_idle
     claude.answer("track_command")
-    assert restarts.is_due(claude.look(), changes) == with_work
+    assert restarts.needs_restart(claude.look(), changes) == with_work
 
 
 def test_an_ordinary_warm_turn_reads_no_processes():
     claude = Script(CLAUDE)
     claude.answer()
-    assert not restarts.needs_scan(claude.look(), Changes(has_new_settings=True))
-    assert restarts.needs_scan(claude.look(), Changes(has_terminal_messages=True))
+    assert not restarts.needs_scan(claude.look(), ProcessChanges(has_new_settings=True))
+    assert restarts.needs_scan(claude.look(), ProcessChanges(has_terminal_messages=True))
     claude.answer("track_command")
-    assert restarts.needs_scan(claude.look(), Changes())
+    assert restarts.needs_scan(claude.look(), ProcessChanges())
 
 
 def test_a_response_is_void_if_the_program_has_died_under_a_subagent():

@@ -17,7 +17,7 @@ def list_tuples(module):
 
 
 def test_every_event_has_a_rule():
-    values = {events.Traits, events.Cancel, events.StopOrder}
+    values = {events.AgentTraits, events.Cancel, events.StopOrder}
     assert list_tuples(events) - values == set(transitions.RULES)
 
 

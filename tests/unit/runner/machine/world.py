@@ -286,7 +286,7 @@ class World(Shell):
             self._confirm_stop(task)
             self._end_turn()
 
-        self.feed(events.CancelRequested(events.Scope.REQUEST), finish)
+        self.feed(events.CancelRequested(events.CancelScope.REQUEST), finish)
 
     def _cancel_question(self):
         if self.question.is_late:
@@ -417,7 +417,7 @@ class World(Shell):
         if self.state.request.is_running:
             self.agent.cancel()
         self.perform_CancelRequests()
-        is_requests = cancel.scope is events.Scope.REQUEST
+        is_requests = cancel.scope is events.CancelScope.REQUEST
         return events.CancelSent(cancel, is_requests and bool(self._kill_requests_commands()))
 
     def perform_EndRequestCommands(self):

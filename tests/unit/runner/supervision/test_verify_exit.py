@@ -6,7 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from corral.runner import helpers
 from corral.runner.supervision import processes, recovery
+from corral.runner.supervision.containment import Strays
 from corral.runner.supervision.processes import Process
 from corral.runner.supervision.recovery import find_leftovers
 from corral.runner.supervision.store import RecordPhase, RunRecord
@@ -99,6 +101,15 @@ def test_a_token_names_a_run_wherever_its_process_is() -> None:
 def test_the_token_of_no_run_that_lives_does_not_protect_a_hidden_orphan() -> None:
     orphan = process(201, RUNNER)
     assert of_run(table(leader_zombie, orphan), tokens({201: "c" * 32})) == [201]
+
+
+def test_a_helper_of_the_runner_is_no_stray(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(helpers, "PIDS", {201})
+    children = table(leader_zombie, process(201), process(202))
+    assert of_run(children) == [202]
+    monkeypatch.setattr(processes, "children", lambda: [201, 202])
+    monkeypatch.setattr(processes, "read", children.get)
+    assert [stray.pid for stray in Strays().find()] == [202]
 
 
 def test_descendants_belong_to_the_run_of_any_ancestor() -> None:

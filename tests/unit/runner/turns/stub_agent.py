@@ -134,6 +134,19 @@ def report_todo(statuses):
     update("plan", entries=[{"content": f"item {n}", "status": s} for n, s in enumerate(statuses)])
 
 
+def close_output():
+    """Do as a dying process does, a moment before its exit can be seen."""
+    os.close(sys.stdout.fileno())
+    sys.stdin.read()
+    os._exit(1)
+
+
+def leave_plan_mode(request_id):
+    mode = ask(describe_call("switch_mode plan"), ("yolo", "default", "plan"))
+    run_step(f"enter {mode}", request_id)
+    run_step("tool switch_mode plan", request_id)
+
+
 def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each step
     verb, _, rest = line.partition(" ")
     match verb:
@@ -156,9 +169,7 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
         case "steer":
             take_correction(rest)
         case "plan":
-            mode = ask(describe_call("switch_mode plan"), ("yolo", "default", "plan"))
-            run_step(f"enter {mode}", request_id)
-            run_step("tool switch_mode plan", request_id)
+            leave_plan_mode(request_id)
         case "tool" | "fail":
             status = "completed" if verb == "tool" else "failed"
             update("tool_call", status=status, **describe_call(rest))
@@ -174,6 +185,8 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
         case "sh":
             with os.popen(rest) as output:  # noqa: S605
                 say(output.read().strip())
+        case "close-output":
+            close_output()
         case "touch":
             os.close(os.open(rest, os.O_CREAT))
         case "at-exit":

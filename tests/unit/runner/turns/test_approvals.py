@@ -67,10 +67,10 @@ async def test_a_closed_question_cannot_be_approved(runner, monkeypatch, end):
     assert await until_true(lambda: runner.decisions, WAIT_S, "a response") == ["cancelled"]
 
 
-async def test_no_answer_means_no(runner, monkeypatch):
-    monkeypatch.setattr("corral.runner.acp.questions.open_questions.mono_s", lambda: -1e9)
+async def test_no_answer_means_no(runner, clock):
     await runner.start()
     await runner.run(ASK)
+    clock.advance(600)
     assert await until_true(lambda: runner.decisions, WAIT_S, "a response") == ["cancelled"]
 
 

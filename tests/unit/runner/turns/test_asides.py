@@ -40,6 +40,22 @@ async def test_a_warning_follows_the_answer_and_never_passes_for_one(runner):
     assert (failed.outcome, failed.heard.decode()) == ("agent_error", SHOWN)
 
 
+async def test_answers_show_a_warning_once_in_a_conversation(runner):
+    await runner.start(command=CLAUDE)
+    steps = f"{WARNING}\nParis"
+    assert await runner.say(f"{WARNING}\n{QUIET_REPLY}") == QUIET_REPLY
+    assert await runner.say(steps) == f"Paris\n\n{SHOWN}"
+    assert await runner.say(steps) == "Paris"
+    await runner.start(command=CLAUDE)
+    assert await runner.say(steps) == "Paris"
+    assert "No key" in await runner.say(steps.replace("*socket*", "key"))
+    for _ in range(2):
+        assert "socket" in await runner.say(steps.replace("warning", "error"))
+    assert SHOWN in await runner.say(steps, session="other")
+    await runner.say("/clear")
+    assert SHOWN in await runner.say(steps)
+
+
 async def test_text_is_dropped_only_if_claude_has_abandoned_and_replaced_it(runner):
     await runner.start(command=CLAUDE)
     unstreamed = report(type="assistant", message={"id": "b", "content": [{"text": "Paris"}]})

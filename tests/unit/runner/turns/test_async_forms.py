@@ -5,15 +5,14 @@ import asyncio
 import pytest
 
 from corral.core.wire.decisions import FORM_SUFFIX
-from corral.runner.acp.questions import open_questions
 from corral.runner.protocol.messages import Finished, Go, Kill, Prepared, Refused
-from corral.runner.runs import acp_run as run
+from corral.runner.runs import acp_run
 from tests.unit.runner.runner_host import WAIT_S
 
 
 @pytest.fixture
-def no_delay(monkeypatch):
-    monkeypatch.setattr(run, "ASYNC_FORM_DELAY_S", 0)
+def no_delay(clock):
+    clock.skip_waits(acp_run, 10)
 
 
 @pytest.mark.parametrize("late_output", [False, True])
@@ -67,12 +66,12 @@ async def test_an_approval_follows_the_open_question(runner):
 
 
 @pytest.mark.parametrize("expires", [False, True])
-async def test_a_cancelled_or_expired_question_is_not_asked_again(runner, monkeypatch, expires):
+async def test_a_cancelled_or_expired_question_is_not_asked_again(runner, clock, expires):
     await runner.start()
-    if expires:
-        monkeypatch.setattr(open_questions, "mono_s", lambda: -1e9)
     question = await runner.run("Built.\nasync Where?\nasync When?")
-    if not expires:
+    if expires:
+        clock.advance(600)
+    else:
         runner.table.handle(Kill(question.approval.removesuffix(FORM_SUFFIX), 1, "cancel"))
     async with asyncio.timeout(WAIT_S):
         while not isinstance(prepared := await runner.prepare("hello"), Prepared):

@@ -12,7 +12,7 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import Action, Query
 from corral.local.servers.wait import until_true
-from corral.runner.acp.machine import own_turns, signs, waits
+from corral.runner.acp.machine import signs
 from corral.runner.acp.session import slash_commands
 from corral.runner.protocol.messages import Finished, Go, Late
 from corral.runner.replies.quiet import QUIET_REPLY
@@ -124,8 +124,10 @@ async def test_a_timer_ends_with_its_program_and_no_later_process_revives_it(run
     assert not is_alive(server)
 
 
-async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(runner, monkeypatch):
-    monkeypatch.setattr(slash_commands, "LIST_WAIT_S", 0)
+async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(
+    runner, clock, monkeypatch
+):
+    clock.skip_waits(slash_commands, 2)
     monkeypatch.setattr(signs, "GOAL_PAUSE_MS", 600_000)
     await runner.start(command=CODEX, late_output=True)
     await say(runner, "/goal pass the tests", b"bob")
@@ -139,7 +141,6 @@ async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(runn
 
 
 async def test_the_death_of_the_program_is_the_death_of_the_agent(runner, monkeypatch):
-    monkeypatch.setattr(waits, "BACKGROUND_SCAN_S", 0.01)
     settings = {"auto_continue": True, "environment": {"PROGRAM": "app-server"}}
     await runner.start(command=CODEX, late_output=True, **settings)
     program = int(await say(runner, "show program"))
@@ -175,19 +176,19 @@ async def test_such_an_error_during_a_prompt_follows_the_reply(runner):
     failure = sdk_message(type="result", is_error=True, result="overloaded", origin=origin)
     assert await say(runner, f"I will push.\noverloaded\n{failure}") == "I will push."
     notice = (await runner.wait_for(Late)).result
-    assert (notice.outcome, notice.failure.is_outage, notice.failure.safe_stop_ms) == (
+    assert (notice.outcome, notice.failure.kind, notice.failure.safe_stop_ms) == (
         "agent_error",
-        True,
+        "server",
         0,
     )
 
 
-async def test_turns_that_post_nothing_still_reach_the_producer(runner, monkeypatch):
-    monkeypatch.setattr(own_turns, "SILENT_TURNS_MAX_S", 0)
+async def test_turns_that_post_nothing_still_reach_the_producer(runner, clock):
     await runner.start(command=CLAUDE, late_output=True)
     states = ["running", "idle", "running"]
     turns = [sdk_message(subtype="session_state_changed", state=state) for state in states]
     await say(runner, "\n".join(["end", *turns]))
+    clock.advance(15)
     silence = (await runner.continue_late()).result
     assert (silence.reply, silence.own_turns) == (QUIET_REPLY.encode(), 2)
 

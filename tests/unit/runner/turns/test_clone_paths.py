@@ -18,7 +18,7 @@ async def locate(runner, who):
     return Path(await read(runner, "show cwd", who))
 
 
-async def test_a_short_clone_has_its_entry_and_manifest_where_0_8_looks(runner, source):
+async def test_a_short_clone_has_its_entry_and_manifest(runner, source):
     name = "a-project-with-a-long-name"
     write(source / ".git/info/exclude", ".env")
     write(source / ".env", "KEY=hunter2")
@@ -29,7 +29,7 @@ async def test_a_short_clone_has_its_entry_and_manifest_where_0_8_looks(runner, 
     assert (clone.parent, len(clone.name)) == (runner.clones, 8)
     (entry,) = runner.channels.glob(f"checkouts-scout/a2a/{name}-*")
     assert entry.resolve() == clone
-    assert read_manifest(entry).copied == {".env": "KEY=hunter2"}
+    assert read_manifest(clone).copied == {".env": "KEY=hunter2"}
     assert [(one.project, one.path) for one in await list_clones(runner)] == [(name, str(clone))]
 
 

@@ -83,7 +83,8 @@ def shop(runner):
 async def test_identity_hooks_and_deny_rules_apply_and_credentials_stay_behind(shop):
     rules = {"deny": ["Read(./file)"], "ask": ["Bash(git push:*)"]}
     settings = {"permissions": rules | {"allow": ["Bash"]}, "env": {"KEY": "hunter2"}}
-    remarks = await shop.open(f"""{PLAIN}; {COMMIT} WIP
+    remarks = await shop.open(
+        f"""{PLAIN}; {COMMIT} WIP
         git config user.email work@example.org; git config http.extraHeader hunter2
         git remote add fork https://ada:hunter2@127.0.0.1:1/shop
         git config url.https://hunter2@127.0.0.1:1/.insteadOf forge:
@@ -93,7 +94,9 @@ async def test_identity_hooks_and_deny_rules_apply_and_credentials_stay_behind(s
         touch ci/private; echo six >file; git config core.fsmonitor 'touch ~/ran #'
         echo 'file filter=own' >.git/info/attributes; git config filter.own.clean 'touch ~/ran'
         git config --global core.hooksPath '~/all'; hook ~/all/reference-transaction 'touch ~/ran'
-        mkdir .claude; echo '{json.dumps(settings)}' >{RULES}""")
+        mkdir .claude; echo '{json.dumps(settings)}' >{RULES}""",
+        base_branch="main",
+    )
     assert not (shop.home / "ran").exists()
     assert json.loads((shop.clone / RULES).read_text()) == {"permissions": rules}
     assert shop.run(f"git add -A; {COMMIT} Work; git show --format=%ae") == "work@example.org"
@@ -145,7 +148,7 @@ HOOKS = {
 
 @pytest.mark.parametrize("kind", HOOKS)
 async def test_hooks_are_the_clones_own(shop, kind):
-    assert "Not " not in await shop.open(f"{PLAIN}; {HOOKS[kind]}")
+    assert "Not " not in await shop.open(f"{PLAIN}; {HOOKS[kind]}", base_branch="main")
     assert not (shop.home / "ran").exists()
     assert shop.run("git status --porcelain") == ""
     assert "stopped" in shop.run(f"! {PUSH}")
@@ -161,7 +164,7 @@ async def test_hooks_are_the_clones_own(shop, kind):
 async def test_rules_stay_out_of_commits_and_cover_the_clones_path(shop, script):
     text = json.dumps({"permissions": {"deny": ["Read(~/shop/file)"]}})
     await shop.open(
-        f"{PLAIN}; mkdir .claude; {script}; git add .; {COMMIT} X; echo '{text}' >{RULES}"
+        f"{PLAIN}; mkdir .claude; {script}; git add .; {COMMIT} X; {PUSH}; echo '{text}' >{RULES}"
     )
     assert f"Read(/{shop.clone}/file)" in (shop.clone / RULES).read_text()
     assert shop.run(f"git add -A; git status --porcelain; cat ~/shop/{RULES}") == text
@@ -172,7 +175,7 @@ async def test_a_committed_link_or_pattern_leaks_nothing(shop):
     rules = json.dumps({"permissions": {"deny": ["Read(~/shop/file)"]}})
     await shop.open(f"""{PLAIN}; mkdir .claude ~/outside; echo '{{"key": "hunter2"}}' >~/login
         ln -s ~/login {RULES}; echo '!*' >.gitignore; mkdir hooks; ln -s ~/outside hooks/lib
-        git add .; {COMMIT} Links; echo '{rules}' >.claude/settings.json; rm hooks/lib
+        git add .; {COMMIT} Links; {PUSH}; echo '{rules}' >.claude/settings.json; rm hooks/lib
         hook hooks/pre-push; hook hooks/lib/helper; git config core.hooksPath hooks""")
     copied = (shop.clone / RULES).read_text()
     assert f"Read(/{shop.clone}/file)" in copied
@@ -181,11 +184,14 @@ async def test_a_committed_link_or_pattern_leaks_nothing(shop):
 
 
 async def test_only_the_first_reply_names_what_is_absent_or_lost(shop):
-    remarks = await shop.open(f"""{PLAIN}; git submodule -q add ~/seed lib; echo .env >.gitignore
+    remarks = await shop.open(
+        f"""{PLAIN}; git submodule -q add ~/seed lib; echo .env >.gitignore
         git add .; {COMMIT} More; echo six >file; touch .env opencode.json
         echo 'file filter=own' >.git/info/attributes; git config filter.own.clean 'touch ~/ran'
         mkdir .claude; echo broken >{RULES}; ln -s gone .git/hooks/pre-push
-        hook ci/pre-commit; touch ci/private; git config core.hooksPath ci""")
+        hook ci/pre-commit; touch ci/private; git config core.hooksPath ci""",
+        base_branch="main",
+    )
     assert "ci/" in remarks
     assert shop.run("ls ci") == "pre-commit"
     absent, lost = remarks.split("Not carried over")
@@ -218,11 +224,12 @@ async def test_the_description_outlasts_an_agent_that_cannot_start(shop):
     await shop.runner.start(command=["/bin/false"], **settings)
     assert (await shop.runner.run("hello")).outcome != "completed"
     await shop.runner.start(**settings)
-    assert "WIP" in await shop.enter()
+    assert "leaves out 1 local commit" in await shop.enter()
 
 
 @pytest.mark.parametrize(
-    ("base", "subject"), [("", "Side"), ("main", "WIP"), ("origin/main", "Two"), ("stable", "One")]
+    ("base", "subject"),
+    [("side", "Side"), ("main", "WIP"), ("origin/main", "Two"), ("stable", "One")],
 )
 async def test_a_project_names_its_base(shop, base, subject):
     script = f"{PLAIN}; {PUSH}~:refs/heads/stable; {COMMIT} WIP; git switch -qc side; {COMMIT} Side"
@@ -293,7 +300,7 @@ async def test_a_refusal_gives_the_reason(shop, script, base, reason):
 
 
 async def test_a_source_on_an_empty_branch_gives_an_empty_clone_and_says_why(shop):
-    remarks = await shop.open(f"{PLAIN}; git switch -q --orphan new")
+    remarks = await shop.open(f"{PLAIN}; git remote remove origin; git switch -q --orphan new")
     assert "current branch has no commits" in remarks
     assert shop.run("ls; git show main:file") == "two"
 
@@ -301,13 +308,17 @@ async def test_a_source_on_an_empty_branch_gives_an_empty_clone_and_says_why(sho
 async def test_lfs_files_have_their_content_or_the_reply_says_so(shop):
     if not shutil.which("git-lfs"):
         remarks = await shop.open(f"""{PLAIN}; echo 'file filter=lfs' >.gitattributes; git add .
-            {COMMIT} Big; hook .git/lfs/objects/ab/cd/abcd; hook .git/hooks/post-checkout 'exit 2'
+            {COMMIT} Big; {PUSH}; hook .git/lfs/objects/ab/cd/abcd
+            hook .git/hooks/post-checkout 'exit 2'
             git config filter.lfs.clean 'git-lfs clean'; git config filter.lfs.required true""")
         assert "git-lfs is not on the agent's PATH" in remarks
         assert shop.run("cat file") == "two"
         return
-    await shop.open(f"""{PLAIN}; git lfs install --local; git lfs track big; echo content >big
-        git add .; {COMMIT} Big""")
+    await shop.open(
+        f"""{PLAIN}; git lfs install --local; git lfs track big; echo content >big
+        git add .; {COMMIT} Big""",
+        base_branch="main",
+    )
     assert shop.run("git status --porcelain; cat big") == "content"
     shop.run(f"echo more >big; {COMMIT} More -a; {PUSH}")
     assert len(list(shop.home.glob("remote/lfs/objects/*/*/*"))) == 2

@@ -67,11 +67,22 @@ async def test_an_earlier_command_that_still_runs_has_an_unknown_result(runner):
     assert result.failure.obstacle == "background_work"
 
 
-async def test_an_earlier_command_that_has_exited_is_no_obstacle(runner):
+async def leave_command(runner):
+    """Let a first request leave a command running, and return the step that kills it."""
     await runner.start(command=CLAUDE, auto_continue=True)
     pid = await runner.say("sh sleep 600 >/dev/null 2>&1 & echo $!")
-    end = f"sh kill {pid}; while grep -qs '^State:.[^Z]' /proc/{pid}/status; do :; done"
+    return f"sh kill {pid}; while grep -qs '^State:.[^Z]' /proc/{pid}/status; do :; done"
+
+
+async def test_an_earlier_command_that_has_exited_is_no_obstacle(runner):
+    end = await leave_command(runner)
     assert (await runner.run(f"{end}\nsync\ntool read a\nsync\n{CRASH}")).failure.safe_stop_ms
+
+
+async def test_a_command_that_dies_with_its_agent_is_an_obstacle_before_the_exit_is_seen(runner):
+    end = await leave_command(runner)
+    result = await runner.run(f"tool read a\nsync\n{end}\nclose-output")
+    assert (result.failure.safe_stop_ms, result.failure.obstacle) == (0, "background_work")
 
 
 async def test_the_next_runner_trusts_only_a_mark_of_this_boot(runner):
@@ -196,13 +207,13 @@ async def test_an_error_reports_progress_and_a_reset_although_a_command_runs(run
     server = "sh sleep 600 >/dev/null 2>&1 &"
     outage = await runner.run(f"{server}\ntool execute serve\n{quota}\nerror 529")
     assert (
-        outage.failure.is_outage,
+        outage.failure.kind,
         outage.failure.made_progress,
         outage.failure.resets_at_ms,
-    ) == (True, True, 0)
+    ) == ("server", True, 0)
     assert outage.failure.safe_stop_ms
     limit = await runner.run("error usage limit reached")
-    assert (limit.failure.is_outage, limit.failure.made_progress) == (False, False)
+    assert (limit.failure.kind, limit.failure.made_progress) == ("usage_limit", False)
     assert limit.failure.resets_at_ms == reset.timestamp() * 1000
     assert limit.failure.safe_stop_ms
 

@@ -1,5 +1,6 @@
 """`!diff` shows a conversation's work, sends only what a reply could, and changes nothing."""
 
+import asyncio
 import json
 import os
 
@@ -10,7 +11,6 @@ from corral.core.wire.steering import STEER_ID
 from corral.runner.projects import patches
 from corral.runner.runs import diff_run
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
-from corral.runner.supervision import agent_process as process
 from tests.harness.agents.lab import write, write_script
 from tests.unit.runner.turns.test_clones import COMMIT, GIT, run_script
 from tests.unit.runner.turns.test_files import pass_tick
@@ -330,7 +330,7 @@ async def test_submodules_and_missing_objects_start_no_program(runner, shop, tmp
 
 
 @slow
-async def test_limits_leave_the_other_files_in_the_patch(runner, shop, monkeypatch):
+async def test_limits_leave_the_other_files_in_the_patch(runner, shop, clock, monkeypatch):
     monkeypatch.setattr(patches, "FILES_MAX", 70)
     await start(runner, shop)
     await runner.say(
@@ -342,11 +342,11 @@ async def test_limits_leave_the_other_files_in_the_patch(runner, shop, monkeypat
     for part in ("it is too large", "it is binary", "patch would be", "than 70 files", "17 more"):
         assert part in text
     assert b" two\n+three\n" in patch
-    monkeypatch.setattr(diff_run, "TIMEOUT_S", 0.1)
-    monkeypatch.setattr(process, "EXIT_GRACE_S", 0.0)
     os.mkfifo(shop / ".git/pipe")
     run_script("git config include.path pipe", shop)
-    assert "took more than" in (await diff(runner))[0]
+    hanging = asyncio.create_task(diff(runner))
+    assert await clock.pass_timer(diff_run) == 60
+    assert "took more than 60 seconds" in (await hanging)[0]
 
 
 @slow

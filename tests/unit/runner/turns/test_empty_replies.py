@@ -4,6 +4,7 @@ import json
 
 from corral.core.failures.kinds import Kind
 from corral.core.failures.texts import CAUSES
+from corral.runner.acp.session import slash_commands
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.runs.acp_run import COMPACTED, NO_REPLY
 from tests.unit.runner.turns.conftest import STUB
@@ -43,7 +44,8 @@ async def test_a_model_that_returns_nothing_fails_unless_no_reply_is_due(runner)
         assert await runner.say(script) == NO_REPLY, script
 
 
-async def test_a_custom_agents_silence_does_not_prove_that_nothing_ran(runner):
+async def test_a_custom_agents_silence_does_not_prove_that_nothing_ran(runner, clock):
+    clock.skip_waits(slash_commands, 2)
     await runner.start(command=[*STUB, "my-claude-bot", "1.0"], auto_continue=True)
     assert await runner.say('update {"sessionUpdate": "session_info_update"}') == NO_REPLY
     outage = (await runner.run("error ECONNREFUSED")).failure

@@ -8,7 +8,7 @@ import pytest
 from corral.core.wire import pulls, work
 from corral.core.wire.steering import STEER_ID
 from corral.local.servers.wait import until_async
-from corral.runner.follow import allowance, news, poller
+from corral.runner.follow import poller
 from corral.runner.forge import lookups
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.protocol.messages import Forget, Late
@@ -33,10 +33,12 @@ WORK = f"echo more >>file; git add .; {COMMIT} Work; git push -q"
 class Chat:
     """Ada's direct chat, and the bridge that makes jobs of its events."""
 
-    def __init__(self, runner, mock):
+    def __init__(self, runner, mock, clock):
         self.runner = runner
+        self.clock = clock
         self.mock = mock
         self.shop = Shop(runner)
+        self.heard = set()
 
     async def open(self):
         shop = self.shop
@@ -51,12 +53,13 @@ class Chat:
         )
         await self.restart()
 
-    async def restart(self, follow="fix"):
+    async def restart(self, follow="fix", **settings):
         await self.runner.start(
             projects={"shop": {"path": str(self.shop.home / "shop"), "follow": follow}},
             default_project="shop",
             env_files=[self.shop.home / "secrets"],
             late_output=True,
+            **settings,
         )
         self.runner.list_missing()  # as at a runner's start, this reads the token
 
@@ -64,9 +67,18 @@ class Chat:
         session = session_id(AGENT, "a2a", b"general")
         return await self.runner.say(text, **message("ada", session=session, task=task))
 
+    async def poll_until(self, awaitable):
+        async with self.clock.passing_timers(poller.Poller.keep_polling):
+            return await awaitable
+
     async def hear(self, kind):
-        late = await self.runner.wait_for(Late)
-        self.runner.table.handle(Forget(late.turn, 1))
+        """Return the next event. Like the daemon, take a resent one only once."""
+        while True:
+            late = await self.poll_until(self.runner.wait_for(Late))
+            self.runner.table.handle(Forget(late.turn, 1))
+            if late.turn not in self.heard:
+                break
+        self.heard.add(late.turn)
         event = pulls.read_event(json.loads(late.result.pull_event))
         assert (event.kind, late.channel) == (kind, b"general"), late.result
         return event, late.result.reply.decode()
@@ -92,15 +104,10 @@ class Chat:
 
 
 @pytest.fixture
-async def chat(runner, mock, monkeypatch):
-    for name in ("QUIET_INTERVAL_S", "ACTIVE_INTERVAL_S", "SOON_S"):
-        monkeypatch.setattr(poller, name, 1)
-    for name in ("REVIEW_WAIT_MS", "SETTLE_MS"):
-        monkeypatch.setattr(news, name, 0)
-    monkeypatch.setattr(allowance, "PER_HOUR", 10**6)
+async def chat(runner, mock, clock, monkeypatch):
     monkeypatch.setattr(lookups, "FORGE_TIMEOUT_S", 60)
     mock.set_role("lead", "write")
-    made = Chat(runner, mock)
+    made = Chat(runner, mock, clock)
     await made.open()
     await made.say(f"sh {WORK}; {COWBOY} pr open --title Cart")
     await made.hear("pushed")
@@ -119,14 +126,20 @@ async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, moc
     reply = await chat.run_job(event, f"show prompt\nsh {WORK}")
     assert "A check of its latest commit has failed" in reply
     assert f"Pushed `{branch}`" in reply
+    assert "The clone continues" not in reply
     assert mock.git("rev-parse", f"{branch}~") == failed
 
-    mock.git("update-ref", f"refs/heads/{branch}", failed)  # a colleague rewrites the branch
+    dropped = mock.read_branch(branch)
+    mock.git("update-ref", f"refs/heads/{branch}", failed)  # a colleague force-pushes the fix away
+    assert "somebody else has moved the branch" in (await chat.hear("notice"))[1]
     theirs = mock.add_commit(branch, {"theirs": ""})
     mock.add_review(1, "lead", "changes requested", "Rename it")
     second, _ = await chat.hear("turn")
     assert second.conversation == event.conversation
-    reply = await chat.run_job(second, f"sh {COWBOY} pr show; {WORK}")
+    bring_back = f"git -c user.name=a -c user.email=a@test merge -q --no-edit {dropped}"
+    steps = f"{bring_back}; git push 2>&1; git reset -q --hard {theirs}; {COWBOY} pr show; {WORK}"
+    reply = await chat.run_job(second, f"sh {steps}")
+    assert "somebody else has removed an earlier commit" in reply
     assert "Rename it" in reply
     assert "Push to main" not in reply
     assert mock.git("rev-parse", f"{branch}~") == theirs
@@ -158,6 +171,15 @@ async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, moc
 
 
 @pytest.mark.suite("full")
+async def test_the_model_is_told_that_its_last_push_was_force_pushed_away(chat, mock):
+    branch = mock.get_pull(1).branch
+    await chat.say(f"sh {WORK}")
+    assert "has been reset" not in await chat.say("show prompt")
+    mock.git("update-ref", f"refs/heads/{branch}", f"{branch}~")
+    assert "has been reset to the earlier commit" in await chat.say("show prompt")
+
+
+@pytest.mark.suite("full")
 async def test_a_request_deals_with_what_it_shows_and_release_0_9_leaves_no_past(chat, mock):
     runner = chat.runner
     head = mock.read_branch(mock.get_pull(1).branch)
@@ -174,9 +196,9 @@ async def test_a_request_deals_with_what_it_shows_and_release_0_9_leaves_no_past
     await chat.restart()
 
     async def is_read():
-        return (await chat.list_pulls("ada")).entries[0].age_s is not None
+        return any(entry.age_s is not None for entry in (await chat.list_pulls("ada")).entries)
 
-    await until_async(is_read, WAIT_S, "the first reading")
+    await chat.poll_until(until_async(is_read, WAIT_S, "the first reading"))
     mock.add_review(1, "lead", "commented", "New remark")
     await chat.say(f"sh {COWBOY} pr show; {COWBOY} pr wait --settle 1", task="third")
     mock.add_review(1, "lead", "approved")
@@ -185,13 +207,27 @@ async def test_a_request_deals_with_what_it_shows_and_release_0_9_leaves_no_past
     assert notice.startswith("Pull request 1, `Cart`: `lead` has approved it. http")
 
     mock.end_pull(1, "closed", "lead")
-    await chat.hear("ended")
+    assert "It was closed" in (await chat.hear("notice"))[1]
     pull = mock.get_pull(1)
     pull.state = "open"
     pull.last_head = ""
     await chat.say(f"sh {WORK}", task="fourth")
     await chat.hear("pushed")
-    await until_async(is_read, WAIT_S, "the reopened pull request")
+    await chat.poll_until(until_async(is_read, WAIT_S, "the reopened pull request"))
     mock.set_check(mock.read_branch(pull.branch), "unit", "failure")
     _, notice = await chat.hear("notice")
     assert "`Cart`: A check has failed: `unit`. No turn starts, because it is approved" in notice
+
+
+async def test_a_reply_is_a_persons_request_within_the_follow_ups_limits(chat, mock):
+    branch = mock.get_pull(1).branch
+    mock.set_check(mock.read_branch(branch), "unit", "failure")
+    event, _ = await chat.hear("turn")
+    await chat.run_job(event, "show cwd")
+    before = mock.read_branch(branch)
+    fields = message("ada", session=event.conversation, one_off=True, task="reply")
+    reply = await chat.runner.say(f"sh git push origin HEAD:other 2>&1; {WORK}", **fields)
+    assert "a follow-up may push only the branch" in reply
+    assert mock.git("rev-parse", f"{branch}~") == before
+    pushed, _ = await chat.hear("pushed")
+    assert (pushed.task, pushed.conversation) == ("reply", event.conversation)

@@ -14,6 +14,12 @@ from tests.unit.runner.turns.test_cloning import (
     test_git_works_and_a_pushed_branch_is_continued,
 )
 from tests.unit.runner.turns.test_merges import MOVED, SQUASH, WORK, return_later, review
+from tests.unit.runner.turns.test_private_work import (
+    GUEST,
+    PRIVATE_WORK,
+    add_homes,
+    assert_only_published,
+)
 from tests.unit.runner.turns.test_second_task import (
     MERGE,
     confine,
@@ -57,6 +63,13 @@ async def test_a_sandboxed_agents_clone_has_the_merged_work_and_a_diff(shop):
     assert await shop.runner.say("sh cat file; git --version") == f"merged\ngit version {VERSION}"
     await shop.runner.say(f"sh echo more >file; {COMMIT} Work -a")
     assert "Work" in await shop.runner.say("!diff")
+
+
+@pytest.mark.parametrize("kind", ["relative", "blobless"])
+async def test_a_guest_gets_no_private_work(shop, kind):
+    add_homes(shop)
+    await shop.start(f"{SOURCES[kind]}; cd ~/shop; {PRIVATE_WORK}; {MERGE}")
+    assert_only_published(shop, await shop.enter(**GUEST))
 
 
 async def test_a_detached_head_that_cannot_be_fetched_gives_no_empty_clone(shop):

@@ -11,7 +11,7 @@ import pytest
 from corral.core.errors import UsageError
 from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
-from corral.local.resume import hold_lock
+from corral.local.desk.resume import hold_lock
 from corral.local.servers.wait import until_async
 from corral.runner.handoff import switches
 from corral.runner.handoff.commands import NO_OFFER
@@ -198,13 +198,13 @@ async def test_another_accounts_session_fails_with_the_way_back(runner):
     assert "!handoff back" in repr(await runner.run(f"error {json.dumps(refusal)}"))
 
 
-async def test_a_declined_or_expired_offer_is_gone(runner, monkeypatch):
+async def test_a_declined_or_expired_offer_is_gone(runner, clock):
     await start(runner)
     assert await offer(runner) == await runner.say("!handoff", **DIRECT)
     await runner.say("!handoff decline", **DIRECT)
     assert await runner.say("!handoff accept", **DIRECT) == NO_OFFER
     await offer(runner)
-    monkeypatch.setattr(switches, "wall_ms", lambda: 2**60)
+    clock.advance(switches.OFFER_LIFETIME_H * 3600 + 1)
     assert await runner.say("!handoff accept", **DIRECT) == NO_OFFER
 
 

@@ -212,12 +212,18 @@ async def test_a_transcriber_has_its_speakers_home(runner, sandbox, tmp_path):
     assert len(list(tmp_path.glob("all/person-*/*/heard"))) == 2
 
 
-async def test_only_a_one_offs_own_home_ends_with_it(runner, sandbox, tmp_path, monkeypatch):
+async def test_only_a_one_offs_own_home_ends_with_it(runner, sandbox, tmp_path, clock):
     await runner.start(**SHELL)
     await runner.say("pwd", **message("bob", room="", session="once", one_off=True))
     await runner.say("pwd", **message("bob", webhook="ci", one_off=True))
     assert list(tmp_path.glob("all/conversation-*"))
-    monkeypatch.setattr(retention, "RETENTION_S", 0)
+    await runner.stop()
+    clock.advance(retention.RETENTION_S - 3600)
+    await runner.start(**SHELL)
+    await clock.wait_for_timer(retention)  # so the first sweep is over
+    assert list(tmp_path.glob("all/conversation-*"))
+    await runner.stop()
+    clock.advance(3600)
     await runner.start(**SHELL)
     await until_true(lambda: not list(runner.channels.glob("*.home")), WAIT_S, "a sweep")
     assert {path.name[:7] for path in tmp_path.glob("all/*")} == {"common", "webhook"}

@@ -67,12 +67,13 @@ async def test_an_aborted_call_has_an_unknown_result(runner, end):
 
 
 @pytest.mark.parametrize("end", ["/clear", "expiry"])
-async def test_an_undelivered_list_is_redacted_and_erased(runner, monkeypatch, end):
+async def test_an_undelivered_list_is_redacted_and_erased(runner, clock, end):
     await runner.start(environment={"API_KEY": "sk-a-very-secret-value"})
     await runner.run(f"tool execute login sk-a-very-secret-value\n{DIE}")
     assert "`login [redacted]`" in list_stored(runner)[0]
     if end == "expiry":
-        monkeypatch.setattr(interruptions, "RETENTION_S", 0)
+        await runner.stop()
+        clock.advance(interruptions.RETENTION_S)
         await runner.start()
     else:
         await runner.say(end)

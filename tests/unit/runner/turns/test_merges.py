@@ -68,6 +68,11 @@ def assert_on_base(shop):
     assert shop.run("git status -s; git rev-parse HEAD") == shop.run("git -C ~/seed rev-parse HEAD")
 
 
+async def poll_until(clock, awaitable):
+    async with clock.passing_timers(watch.MergeWatch._schedule_poll):
+        return await asyncio.wait_for(awaitable, WAIT_S)
+
+
 @pytest.fixture
 def seen(monkeypatch):
     """An event that is set when a look at the remote has found the branch's end."""
@@ -279,12 +284,11 @@ async def test_a_removed_clone_does_not_return_to_the_merged_branch(shop, kind, 
 
 
 @CI
-async def test_a_warm_turn_uses_the_last_poll_and_waits_for_no_remote(shop, monkeypatch, seen):
-    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+async def test_a_warm_turn_uses_the_last_poll_and_waits_for_no_remote(shop, clock, seen):
     await shop.open(PLAIN)
     session = await shop.runner.say(f"sh {WORK}; {PUSH}\nshow sessionId")
     review(shop, SQUASH)
-    await asyncio.wait_for(seen.wait(), WAIT_S)
+    await poll_until(clock, seen.wait())
     shop.run(f"{OVER_SSH}; hook ~/bin/ssh 'tail -f /dev/null'")
     reply = await shop.runner.say("show sessionId")
     assert MOVED in reply
@@ -292,12 +296,14 @@ async def test_a_warm_turn_uses_the_last_poll_and_waits_for_no_remote(shop, monk
     assert_on_base(shop)
 
 
-async def test_a_merge_that_is_seen_during_a_turn_is_named_in_its_reply(shop, monkeypatch, seen):
+async def test_a_merge_that_is_seen_during_a_turn_is_named_in_its_reply(
+    shop, clock, monkeypatch, seen
+):
     monkeypatch.setattr(watch, "POLLS_MAX", 0)
     await push_work(shop)
     review(shop, SQUASH)
     turn = asyncio.create_task(shop.runner.say("pause\nhello"))
-    await asyncio.wait_for(seen.wait(), WAIT_S)
+    await poll_until(clock, seen.wait())
     shop.runner.resume_agent()
     assert "this request had already begun" in await turn
     assert not (shop.clone / "other").exists()
@@ -323,31 +329,29 @@ def held(monkeypatch):
 
 
 @CI
-async def test_a_merge_that_is_seen_after_a_later_push_is_still_named(shop, monkeypatch, held):
+async def test_a_merge_that_is_seen_after_a_later_push_is_still_named(
+    shop, clock, monkeypatch, held
+):
     monkeypatch.setattr(watch, "POLLS_MAX", 0)
-    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
     await push_work(shop)
     review(shop, f"{SQUASH}; {DELETE}")
     monkeypatch.setattr(watch, "POLLS_MAX", 60)
     assert "pushed branch" not in await shop.runner.say("hello")
-    slow_look = await asyncio.wait_for(held.get(), WAIT_S)
+    slow_look = await poll_until(clock, held.get())
     shop.run(f"{LATER}; {PUSH}")
     slow_look.set()
-    (await asyncio.wait_for(held.get(), WAIT_S)).set()
-    await asyncio.wait_for(held.get(), WAIT_S)  # so the look at the later push has ended
+    (await poll_until(clock, held.get())).set()
+    await poll_until(clock, held.get())  # so the look at the later push has ended
     news = "merged into origin/main and deleted. The clone keeps its base, because it has pushed"
     assert (await shop.runner.say("show prompt")).count(news) == 2
     assert "pushed branch" not in await shop.runner.say("show prompt")
 
 
 @CI
-async def test_a_poll_from_before_the_merge_does_not_replace_a_requests_look(
-    shop, monkeypatch, held
-):
-    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+async def test_a_poll_from_before_the_merge_does_not_replace_a_requests_look(shop, clock, held):
     await shop.open(PLAIN)
     await shop.runner.say(f"sh {WORK}; {PUSH}\nhello")
-    await asyncio.wait_for(held.get(), WAIT_S)
+    await poll_until(clock, held.get())
     review(shop, SQUASH)
     turn = asyncio.create_task(shop.runner.say("pause\nhello"))
     (await asyncio.wait_for(held.get(), WAIT_S)).set()
@@ -355,35 +359,34 @@ async def test_a_poll_from_before_the_merge_does_not_replace_a_requests_look(
     assert "this request had already begun" in await turn
 
 
-async def test_a_remote_that_hangs_only_delays_the_start(shop, monkeypatch):
-    monkeypatch.setattr(watch, "START_DELAY_MAX_S", 0.3)
+async def test_a_remote_that_hangs_only_delays_the_start(shop, clock):
     await push_work(shop)
     shop.run(f"{OVER_SSH}; hook ~/bin/ssh 'tail -f /dev/null'")
-    assert "pushed branch" not in await return_later(shop)
+    reply = asyncio.create_task(return_later(shop))
+    assert await clock.pass_timer(watch.MergeWatch.look_now) == 20
+    assert "pushed branch" not in await reply
 
 
 @pytest.mark.parametrize("user", [pytest.param("command", marks=QUICK), "terminal"])
-async def test_a_clone_that_is_in_use_stays(shop, monkeypatch, seen, user):
-    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+async def test_a_clone_that_is_in_use_stays(shop, clock, monkeypatch, seen, user):
     monkeypatch.setattr(TerminalLocks, "is_in_use", lambda *_: True)
     shop.runner.has_desk = user == "terminal"
     await shop.open(PLAIN)
     command = "tail -f /dev/null >/dev/null 2>&1 &" if user == "command" else ""
     await shop.runner.say(f"sh {WORK}; {PUSH}; {command}\ntool execute tail\nhello")
     review(shop, SQUASH)
-    await asyncio.wait_for(seen.wait(), WAIT_S)
+    await poll_until(clock, seen.wait())
     assert "is using it" in await shop.runner.say("hello")
     assert not (shop.clone / "other").exists()
 
 
 @CI
-async def test_the_clone_moves_once_its_background_work_is_stopped(shop, monkeypatch, seen):
-    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+async def test_the_clone_moves_once_its_background_work_is_stopped(shop, clock, seen):
     await shop.start(PLAIN)
     await shop.enter(channel=CHANNEL)
     await say(shop.runner, f"sh {WORK}; {PUSH}\n{run_call('serve', SLEEP)}")
     review(shop, SQUASH)
-    await asyncio.wait_for(seen.wait(), WAIT_S)
+    await poll_until(clock, seen.wait())
     assert "is using it" in await say(shop.runner, "hello")
     assert await ask(shop.runner, Action.STOP) == [("command", "serve", "ended")]
     assert MOVED in await say(shop.runner, "hello")
@@ -547,7 +550,7 @@ async def test_a_submodules_pushed_work_needs_a_copy_too(shop, end):
 
 
 async def test_a_clone_on_an_empty_branch_is_removed(shop):
-    await shop.open(f"{PLAIN}; git switch -q --orphan new")
+    await shop.open(f"{PLAIN}; git remote remove origin; git switch -q --orphan new")
     await shop.runner.say("hello", session="second")
     assert not shop.clone.exists()
 

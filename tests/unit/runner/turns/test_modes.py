@@ -86,8 +86,8 @@ async def test_the_owner_or_an_admin_lifts_the_lock(locked, who):
     assert await read_mode(locked, sender=b"eve") == "default"
 
 
-async def test_an_answer_inherits_its_chat_but_no_admin_rank(locked, monkeypatch):
-    monkeypatch.setattr(late_output, "QUIET_S", 0)
+async def test_an_answer_inherits_its_chat_but_no_admin_rank(locked, clock):
+    clock.skip_waits(late_output, 3)
     await locked.start(late_output=True)
     await locked.say("end\nask execute rm", sender=b"bob", admin=True)
     question = (await locked.continue_late()).result

@@ -112,15 +112,16 @@ async def test_a_pull_request_outlives_its_conversation(mock, runner, monkeypatc
     assert "only these hosts: pypi.test." in await runner.say("show prompt")
     branch = re.search("Pushed `(.+?)`", await runner.say(f"sh {work}"))[1]
     mock.add_pull(branch)
-    theirs = mock.add_commit(branch)
+    theirs = mock.add_commit(branch, {"theirs": "A fix\n"})
     mock.set_check(theirs, "unit", "failure")
     told = await runner.say("show prompt")
     assert f"pull request 1 is open for the branch `{branch}`" in told
     assert "do not force-push over them" in told
     assert "A check has failed. Somebody else has pushed" in told.splitlines()[-1]
-    assert "dropped" not in await runner.say(f"sh git pull -q; {work}")
-    reply = await runner.say(f"sh git reset -q --hard HEAD~2; {COMMIT} New; git push -qf")
-    assert f"dropped or rewrote somebody else's commit `{theirs[:7]}`" in reply
+    assert "Pushed" in await runner.say(f"sh git pull -q; {work}")
+    reply = await runner.say(f"sh git reset -q --hard HEAD~2; {COMMIT} New; git push -f 2>&1 || :")
+    assert f"would lose somebody else's change, commit {theirs[:7]}" in reply
+    assert "The last push was refused." in reply
 
     shutil.rmtree(next(runner.channels.glob("branches-*")))  # as release 0.9 leaves it
     await runner.start(env_files=[shop.home / "secrets"], **settings)

@@ -1,4 +1,4 @@
-"""With a token and no `base_branch`, a clone starts from what the server has."""
+"""Without a `base_branch`, a clone starts from what the server has."""
 
 import dataclasses
 
@@ -19,6 +19,8 @@ PRIVATE = f"{COMMIT} Private; {COMMIT} Private"
 FEATURE = f"{PLAIN}; git switch -qc feature; touch new; git add .; {COMMIT} Feature; {PUSH} -u"
 LAND = "(cd ~/seed; git fetch -q ~/remote feature; {}; git push -q ~/remote main)"
 SQUASH = LAND.format(f"git merge -q --squash FETCH_HEAD; {COMMIT} Squash")
+RELEASE = LAND.format("git merge -q --no-ff -m Merge FETCH_HEAD")
+AS_CORRALS = "git push -qu origin feature:corral/0123abcd-2"
 AWAY = "mv ~/remote/HEAD ~/remote/away"
 
 
@@ -33,7 +35,8 @@ def shop(runner):
 
 def set_forge(shop, forge):
     sandbox = shop.runner.sandbox
-    shop.runner.sandbox = type(sandbox)(dataclasses.replace(sandbox.plan, forges={"shop": forge}))
+    forges = {"shop": forge} if forge else None
+    shop.runner.sandbox = type(sandbox)(dataclasses.replace(sandbox.plan, forges=forges))
 
 
 CASES = {
@@ -49,12 +52,18 @@ CASES = {
         "Feature feature",
         "from origin/feature",
     ),
-    "merged": (
-        f"{FEATURE}; {LAND.format('git merge -q --no-ff -m Merge FETCH_HEAD')}; {PRIVATE}",
+    "released": (f"{FEATURE}; {RELEASE}; {PRIVATE}", "Feature feature", "feature looks merged"),
+    "squashed": (f"{FEATURE}; {SQUASH}; {MERGE}", "Feature feature", "feature looks merged"),
+    "merged-from-corral": (
+        f"{FEATURE}; {AS_CORRALS}; {RELEASE}; {PRIVATE}",
         "Merge main",
-        "has the changes of origin/feature. It leaves out 2 local",
+        "has the changes of origin/corral/0123abcd-2. It leaves out 2 local",
     ),
-    "squashed": (f"{FEATURE}; {SQUASH}; {MERGE}", "Merged main", "has the changes of origin/f"),
+    "squashed-from-corral": (
+        f"{FEATURE}; {AS_CORRALS}; {SQUASH}; {MERGE}",
+        "Merged main",
+        "has the changes of origin/corral/",
+    ),
     "used-after-its-merge": (
         f"{FEATURE}; {SQUASH}; echo more >new; {COMMIT} More -a; {PUSH}",
         "More feature",
@@ -99,11 +108,13 @@ CASES = {
     "mirror": (f"{SOURCES['mirror']}; {AWAY}", "Two main", "as last fetched"),
     "empty": (SOURCES["empty"], "Two main", "from origin/main"),
 }
-MARKS = {"no-upstream": QUICK, "squashed": CI, "unreachable": CI, "private-remote": CI}
+MARKS = {"ahead": QUICK, "no-upstream": CI, "unreachable": CI, "private-remote": CI}
 
 
+@pytest.mark.parametrize("has_token", [True, False])
 @pytest.mark.parametrize("case", [pytest.param(one, marks=MARKS.get(one, ())) for one in CASES])
-async def test_no_local_commit_is_in_the_clones_branch(shop, case):
+async def test_no_local_commit_is_in_the_clones_branch(shop, case, has_token):
+    set_forge(shop, FORGE if has_token else None)
     script, expected, remark = CASES[case]
     assert remark in await shop.open(script)
     subject = shop.run("git status --porcelain; git log -1 --format=%s")
@@ -115,8 +126,19 @@ async def test_an_ordinary_clone_has_no_note(shop):
     assert await shop.open(f"{PLAIN}; {MERGE}") == "🔏 Corral saw: No new push."
 
 
+@QUICK
+async def test_a_released_branch_stays_the_base_and_both_are_told_once(shop):
+    await shop.start(f"{FEATURE}; {RELEASE}")
+    advice = "looks merged into origin/main, but stays the base. To choose another, set"
+    assert (await shop.runner.say("show prompt")).count(advice) == 2
+    assert "looks merged" not in await shop.runner.say("show prompt") + await shop.enter()
+    assert read_manifest(shop.clone).base == "feature"
+
+
 @CI
-async def test_a_named_base_keeps_its_local_commits(shop):
+@pytest.mark.parametrize("has_token", [True, False])
+async def test_a_named_base_keeps_its_local_commits(shop, has_token):
+    set_forge(shop, FORGE if has_token else None)
     assert "2 unpushed commits" in await shop.open(f"{PLAIN}; {PRIVATE}", base_branch="main")
     assert shop.run("git log -1 --format=%s") == "Private"
 
@@ -133,17 +155,31 @@ async def test_local_commits_are_no_fallback(shop, script, reason):
     assert reason in (await shop.runner.run("hello")).detail
 
 
-async def test_a_forks_default_branch_follows_upstream(shop):
+@pytest.mark.parametrize("has_token", [True, False])
+async def test_a_forks_default_branch_follows_upstream(shop, has_token):
     upstreams = {"main": Upstream("upstream", "main", "big/shop")}
-    set_forge(shop, dataclasses.replace(FORGE, upstreams=upstreams))
+    set_forge(shop, dataclasses.replace(FORGE, upstreams=upstreams) if has_token else None)
     remarks = await shop.open(f"""{PLAIN}; git remote add -f upstream ~/seed
         git branch -qu upstream/main; git switch -qc wip; cd ~/seed; {COMMIT} Newer""")
     assert "from upstream/main" in remarks
     assert shop.run("git log -1 --format=%s") == "Newer"
 
 
+@pytest.mark.parametrize(
+    ("url", "subject"), [("git@forge.test:me/shop", "Feature"), ("ssh://nas.test/shop", "Two")]
+)
+async def test_without_a_token_another_remote_counts_on_the_same_server(shop, url, subject):
+    set_forge(shop, None)
+    await shop.open(f"""{PLAIN}; git clone -q --bare ~/remote ~/mine
+        git remote set-url origin https://forge.test/acme/shop; git remote add mine {url}
+        git config --global url.$HOME/remote.insteadOf https://forge.test/acme/shop
+        git config --global url.$HOME/mine.insteadOf {url}
+        git switch -qc feature; {COMMIT} Feature; git push -qu mine feature""")
+    assert shop.run("git log -1 --format=%s") == subject
+
+
 async def test_the_diff_and_the_second_task_use_the_default_branch(shop):
-    await shop.open(f"{FEATURE}; {SQUASH}; {PRIVATE}")
+    await shop.open(f"{FEATURE}; {AS_CORRALS}; {SQUASH}; {PRIVATE}")
     shop.run(f"echo work >file; {COMMIT} Work -a; {PUSH}")
     diff = await shop.runner.say("!diff")
     assert "origin/main" in diff

@@ -14,8 +14,8 @@ from corral.runner.forge import journal
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.journal import Entry, Step
 from corral.runner.forge.lookups import Lookups
-from corral.runner.forge.push_texts import Finding, describe_entries
-from corral.runner.forge.status import Checks, Status
+from corral.runner.forge.push_texts import describe_entries
+from corral.runner.forge.status import ChecksResult, Status
 from corral.runner.protocol.messages import Finished, Forget, Go, Kill, Late, Query, RunState
 from corral.runner.protocol.names import session_id
 from corral.runner.storage import records
@@ -38,12 +38,12 @@ LINE = f"{LABEL} Pushed `corral/1` at `aaaaaaa`. {STANDING}"
 NO_PUSH = f"{LABEL} No new push."
 
 
-def find(commit, state="", head=NEW, dropped="", **status):
+def find(commit, state="", head=NEW, **status):
     pull = Pull(1, URL, state, head) if state else None
-    return Finding(Status(commit, pull, **status), dropped)
+    return Status(commit, pull, **status)
 
 
-OPEN = find(NEW, "open", checks=Checks.PASSED)
+OPEN = find(NEW, "open", checks=ChecksResult.PASSED)
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,11 @@ OPEN = find(NEW, "open", checks=Checks.PASSED)
         ([PUSHED], find(NEW, "closed", OLD), "came after its pull request was closed"),
         ([PUSHED], find(NEW, "merged", NEW), "Its pull request is merged"),
         ([PUSHED], find(NEW, "open"), "The checks are unknown."),
-        ([PUSHED], find(NEW, "open", checks=Checks.FAILED, failed=("a",)), "A check has failed."),
+        (
+            [PUSHED],
+            find(NEW, "open", checks=ChecksResult.FAILED, failed=("a",)),
+            "A check has failed.",
+        ),
         ([PUSHED], find(NEW, "open", has_conflict=True), "It conflicts with its base."),
         ([PUSHED, Entry(Step.RETITLED, BRANCH)], OPEN, "title was replaced"),
         ([INTENT._replace(commit="0" * 40)], find(""), "Deleted `corral/1`."),
@@ -68,7 +72,7 @@ OPEN = find(NEW, "open", checks=Checks.PASSED)
     ],
 )
 def test_the_line_says_only_what_is_known(entries, finding, expected):
-    assert expected in describe_entries(entries, {BRANCH: finding} if finding else {})
+    assert expected in describe_entries(entries, {BRANCH: finding} if finding else {}).format()
 
 
 def test_an_imitation_is_found_in_any_spelling():
@@ -86,7 +90,7 @@ def test_an_entry_that_was_cut_costs_no_other(tmp_path):
 
 
 @pytest.fixture
-async def route(runner, tmp_path, monkeypatch):
+async def route(runner, tmp_path, clock, monkeypatch):
     """The route of the runner's default project. The test writes the journal in a proxy's place."""
     made = {"token": "a-token-for-tests", "repository": "acme/shop", "base": ""}
     build_plans = conftest.build_plans
@@ -95,7 +99,7 @@ async def route(runner, tmp_path, monkeypatch):
         return {"a2a": replace(build_plans(*arguments, **options)["a2a"], forges={"shop": made})}
 
     monkeypatch.setattr(conftest, "build_plans", add_route)
-    monkeypatch.setattr(late_output, "QUIET_S", 0)
+    clock.skip_waits(late_output, 3)
     (tmp_path / "shop").mkdir()
     projects = {"shop": {"path": str(tmp_path / "shop"), "checkout": "shared"}}
     settings = {"projects": projects, "default_project": "shop", "late_output": True}
@@ -150,6 +154,31 @@ async def test_no_reply_hides_the_line_or_passes_for_it(runner, lookups):
     assert await runner.say("NOTHING_TO_REPORT") == "NOTHING_TO_REPORT"
     reply = await runner.say("next")
     assert reply == f"next\n\n{NO_PUSH} The server has `corral/1` at `aaaaaaa`. {STANDING}"
+
+
+async def test_each_pull_request_has_its_own_line_below_one_label(runner, lookups):
+    for name in ("corral/1-c", "corral/1-b\u2028- Forged", BRANCH):
+        push(runner, PUSHED._replace(branch=name))
+    names = (BRANCH, r"corral/1-b\u2028- Forged", "corral/1-c")
+    items = [f"Pushed <code>{name}</code> at <code>aaaaaaa</code>. {STANDING}" for name in names]
+    listing = "".join(f"<li>{item}</li>\n" for item in items)
+    assert to_html(await runner.say("done")).endswith(f"<p>{LABEL}</p>\n<ul>\n{listing}</ul>")
+
+    listing = listing.replace("Pushed", "The server has")
+    ending = f"<p>{NO_PUSH}</p>\n<ul>\n{listing}</ul>"
+    for text in ("- Pushed", "> - Pushed", "1. a\n   ```", "$$", "\\[", "<!--", "a | b\n- | -"):
+        assert to_html(await runner.say(text)).endswith(ending), text
+    forged = await runner.say(f"{LABEL}\n- Pushed `main`.")
+    assert to_html(forged).endswith(f"{ending}\n<p>{IMITATED}</p>")
+
+
+async def test_a_reply_that_corral_wrote_has_the_line_only_for_a_new_push(runner, lookups):
+    assert NO_PUSH in await runner.say("hello")
+    for command in ("!usage", "!model", "!project", "/clear"):
+        assert LABEL not in await runner.say(command)
+    assert (await runner.say("!usage\nhello")).endswith(NO_PUSH)
+    push(runner)
+    assert (await runner.say("!usage")).endswith(LINE)
 
 
 async def test_the_notices_of_a_stop_and_of_a_failure_have_the_line(runner, lookups):

@@ -53,16 +53,13 @@ def without_root():
         ("linked", "clone", "shop/.git/objects/ab", 0, "objects/ab cannot be read"),
     ],
 )
-def test_the_path_without_access_is_named_in_a_warning(
-    top, capsys, path, checkout, changed, mode, problem
-):
+def test_the_path_without_access_is_named_in_a_warning(top, path, checkout, changed, mode, problem):
     project = {"path": str(top / path), "checkout": checkout}
     (top / "shop").chmod(0o777 if checkout == "shared" else 0o555)
     with without_root():
         assert find_project_problem(project) is None
         (top / changed).chmod(mode)
-        projects.check({"shop": project}, None)
-    printed = capsys.readouterr().err
+        printed = "\n".join(finding.text for finding in projects.check({"shop": project}, None))
     assert problem in printed
     assert "owner, group, mode" in printed
 
@@ -71,7 +68,7 @@ def test_a_project_that_cannot_be_reached_is_refused(top):
     (top / "shop/.git").rename(top / "moved")  # root would see it
     top.chmod(0)
     with without_root(), pytest.raises(ConfigError, match="shop cannot be read"):
-        projects.check({"shop": {"path": str(top / "shop")}}, None)
+        list(projects.check({"shop": {"path": str(top / "shop")}}, None))
 
 
 def test_an_empty_mount_point_is_not_blamed_on_its_mode(top, monkeypatch):

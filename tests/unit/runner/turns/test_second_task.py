@@ -1,5 +1,6 @@
 """A new clone has the merged work and named ignored files, and the model knows what it lacks."""
 
+import asyncio
 import base64
 import functools
 import threading
@@ -9,8 +10,10 @@ import pytest
 from pydantic import ValidationError
 
 from corral.cowboy.config import Project
+from corral.local.servers.wait import until_true
 from corral.runner.projects import fetching
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
 from tests.unit.runner.turns.test_successors import FIRST, SECOND, list_clones
 
@@ -107,7 +110,7 @@ async def test_a_forced_push_is_followed(shop, base):
     ("script", "warning"),
     [
         pytest.param(f"{COMMIT} WIP", "lacks 1 newer commit of origin/main", marks=CI),
-        ("git switch -qc side", "deleted or never pushed"),
+        ("git -C ~/remote branch -m main trunk", "deleted or never pushed"),
         ("rm -rf ~/remote", "unreachable"),
         pytest.param(
             f"{OVER_SSH}; hook ~/bin/ssh; git config core.sshCommand 'touch ~/ran #'",
@@ -122,17 +125,19 @@ async def test_a_forced_push_is_followed(shop, base):
     ],
 )
 async def test_the_person_and_the_model_are_told_why_the_base_is_kept(shop, script, warning):
-    await shop.start(f"{PLAIN}; {MERGE}; {script}")
+    await shop.start(f"{PLAIN}; {MERGE}; {script}", base_branch="main")
     assert (await shop.runner.say("show prompt")).count(warning) == 2
     assert warning not in await shop.runner.say("show prompt")
     assert await shop.runner.say("sh cat file") == "two"
     assert not (shop.home / "ran").exists()
 
 
-async def test_a_fetch_that_hangs_is_stopped(shop, monkeypatch):
-    monkeypatch.setattr(fetching, "FETCH_TIMEOUT_S", 0.2)
-    remarks = await shop.open(f"{PLAIN}; {OVER_SSH}; hook ~/bin/ssh 'tail -f /dev/null'")
-    assert "took too long" in remarks
+async def test_a_fetch_that_hangs_is_stopped(shop, clock):
+    hang = "hook ~/bin/ssh 'touch ~/asked; tail -f /dev/null'"
+    remarks = asyncio.create_task(shop.open(f"{PLAIN}; {OVER_SSH}; {hang}"))
+    await until_true((shop.home / "asked").exists, WAIT_S, "the fetch")
+    assert await clock.pass_timer(fetching) == 60
+    assert "took too long" in await remarks
 
 
 @QUICK

@@ -1,5 +1,6 @@
 """In a shared conversation, one sender's work is never attributed to another."""
 
+from corral.runner.acp.session import slash_commands
 from tests.unit.runner.turns.test_approvals import ASK
 
 REQUEST_SCHEDULE = """sh echo '{"when": "daily"}' >>"$CORRAL_CHANNEL_DIR.schedules" """
@@ -21,7 +22,7 @@ async def test_background_work_stays_its_starters_when_somebody_else_writes(runn
     assert b"Only the person" in (await runner.answer(late.result, "yes", sender=b"bob")).reply
 
 
-async def test_a_sentence_that_starts_with_a_command_does_not_run_it(runner, monkeypatch):
-    monkeypatch.setattr("corral.runner.acp.session.slash_commands.LIST_WAIT_S", 0)
+async def test_a_sentence_that_starts_with_a_command_does_not_run_it(runner, clock):
+    clock.skip_waits(slash_commands, 2)
     await runner.start()
     assert await runner.say("/logout returns 500") == "Message: /logout returns 500"

@@ -14,8 +14,8 @@ INSTALL = "/plugin install tool"
 
 
 @pytest.fixture(autouse=True)
-def _lists_no_commands(monkeypatch):
-    monkeypatch.setattr(slash_commands, "LIST_WAIT_S", 0)
+def _lists_no_commands(clock):
+    clock.skip_waits(slash_commands, 2)
 
 
 @pytest.mark.parametrize(

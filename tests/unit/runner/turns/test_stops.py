@@ -1,6 +1,5 @@
 """A stop or a timeout ends the commands that its request has started, and says what is left."""
 
-import asyncio
 import os
 import signal
 
@@ -83,20 +82,15 @@ async def test_an_exec_program_cleans_up_and_is_not_taken_for_finished(runner):
 
 
 async def test_a_command_that_ignores_sigterm_is_killed(runner, monkeypatch):
-    monkeypatch.setattr(termination, "TERM_GRACE_S", 0.1)
     await runner.start()
     assert await stop(runner, f"sh trap '' TERM; {WORK}") == ""
 
 
-async def test_a_timeout_ends_only_its_own_commands(runner, monkeypatch):
+async def test_a_timeout_ends_only_its_own_commands(runner, clock):
     await runner.start(turn_timeout_s=777)
     server = await runner.say(SERVER)
-    timeouts, timeout = {}, asyncio.timeout
-    monkeypatch.setattr(
-        asyncio, "timeout", lambda s: timeouts.update({s: timeout(s)}) or timeouts[s]
-    )
     _, pid = await start_work(runner, f"sh {CLEAN_UP}; {WORK}")
-    timeouts[777].reschedule(0)
+    clock.advance(777)
     result = (await runner.wait_for(Finished)).result
     assert (result.outcome, result.work.decode()) == ("timeout", SPARED)
     assert (runner.folder / "cleaned").exists()
@@ -132,32 +126,28 @@ async def test_a_command_in_an_earlier_shell_ends_with_that_shell(runner):
     )
 
 
-async def test_an_agent_that_does_not_stop_takes_earlier_commands_with_it(runner, monkeypatch):
-    monkeypatch.setattr(agent_control, "CANCEL_GRACE_S", 0.05)
+async def test_an_agent_that_does_not_stop_takes_earlier_commands_with_it(runner, clock):
+    clock.skip_waits(agent_control.AgentControl.perform_slow, 3)
     await runner.start()
     server = await runner.say(SERVER)
     assert await stop(runner, f"sh {WORK}\nsteer never") == LEFTOVERS[Leftover.EARLIER_ENDED]
     assert not is_alive(server)
 
 
-async def test_a_command_that_cannot_be_killed_is_reported(runner, monkeypatch):
-    monkeypatch.setattr(termination, "TERM_GRACE_S", 0.05)
-    monkeypatch.setattr(termination, "KILL_WAIT_S", 0)
+async def test_a_command_that_cannot_be_killed_is_reported(runner, clock, monkeypatch):
     await runner.start()
     turn, pid = await start_work(runner, f'{SERVER} >"$HOME/started"\nsh sleep 600')
     send = processes.send_signal
     with monkeypatch.context() as patch:
         patch.setattr(processes, "send_signal", lambda p, n: p.pid != int(pid) and send(p, n))
         runner.table.handle(Kill(turn, 1, "cancel"))
-        assert (
-            (await runner.wait_for(Finished))
-            .result.work.decode()
-            .startswith(LEFTOVERS[Leftover.MAY_RUN])
-        )
+        async with clock.passing_timers(termination):
+            result = (await runner.wait_for(Finished)).result
+        assert result.work.decode().startswith(LEFTOVERS[Leftover.MAY_RUN])
 
 
-async def test_claude_may_use_no_tool_when_it_reacts_to_the_stop(runner, monkeypatch):
-    monkeypatch.setattr(late_output, "PROMPT_DELAY_MAX_S", 0)
+async def test_claude_may_use_no_tool_when_it_reacts_to_the_stop(runner, clock):
+    clock.skip_waits(late_output.LateOutput.wait_until_silent, 15)
     await runner.start(command=[*STUB, claude.NAME], late_output=True, permissions="allow")
     await stop(runner, f"sh {WORK}\nend\nrun deploy")
     runner.resume_agent()

@@ -1,5 +1,6 @@
 """After `!new`, a conversation keeps the clones that hold work. The operator can list them."""
 
+import asyncio
 import json
 import os
 from pathlib import Path
@@ -148,10 +149,11 @@ async def test_each_kind_of_work_is_listed_and_handed_over(runner, source, kind,
     assert work in await runner.say("hello", **SECOND)
 
 
-async def test_a_clone_in_which_git_hangs_is_listed(runner, source, monkeypatch):
-    monkeypatch.setattr(checkouts, "LISTING_TIMEOUT_S", 0.2)
+async def test_a_clone_in_which_git_hangs_is_listed(runner, source, clock):
     os.mkfifo(make_old_clone(runner, source, "rm .git/index") / ".git/index")
-    assert [clone.work for clone in await list_clones(runner)] == [checkouts.UNKNOWN_WORK]
+    listing = asyncio.create_task(list_clones(runner))
+    assert await clock.pass_timer(checkouts) == 20
+    assert [clone.work for clone in await listing] == [checkouts.UNKNOWN_WORK]
 
 
 async def test_a_successor_neither_enters_nor_clones_a_project_that_became_shared(runner, source):

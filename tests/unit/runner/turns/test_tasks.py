@@ -123,9 +123,9 @@ async def test_the_model_is_told_of_a_stop_before_an_earlier_tasks_timer_fires(r
 
 @pytest.mark.parametrize("is_automatic", [True, False])
 async def test_a_retry_learns_what_the_agent_has_done_since_the_failure(
-    runner, monkeypatch, is_automatic
+    runner, clock, is_automatic
 ):
-    monkeypatch.setattr(slash_commands, "LIST_WAIT_S", 0)
+    clock.skip_waits(slash_commands, 2)
     await runner.start(command=CLAUDE, late_output=True, auto_continue=True)
     await start_command(runner, "server")
     await runner.run("error 529", **name_task("push"))

@@ -7,6 +7,7 @@ import pytest
 from corral.core.clock import mono_s
 from corral.local.servers.wait import until_true
 from corral.runner.acp import pool
+from corral.runner.acp.machine import waits
 from corral.runner.acp.questions import unanswered
 from corral.runner.protocol.messages import AGENT_BUSY, QUESTIONS_OPEN, Kill, Progress
 from tests.unit.runner.runner_host import AGENT, WAIT_S
@@ -64,7 +65,7 @@ async def test_the_question_of_an_agent_that_exits_is_closed(runner):
     await runner.start()
     question = await runner.run(f'sh (read _ <"$CONTINUE"; kill $PPID) >/dev/null 2>&1 &\n{ASK}')
     runner.resume_agent()
-    assert await collect_reason(runner, question) == unanswered.EXITED
+    assert await collect_reason(runner, question) == waits.EXITED
 
 
 @pytest.mark.suite("ci")
@@ -77,16 +78,16 @@ async def test_the_question_of_an_agent_that_exits_is_closed(runner):
         "no",
     ],
 )
-async def test_the_model_learns_that_an_expiry_was_no_refusal(runner, monkeypatch, end):
-    if end == "timer":
-        monkeypatch.setattr("corral.runner.acp.questions.open_questions.mono_s", lambda: -1e9)
+async def test_the_model_learns_that_an_expiry_was_no_refusal(runner, clock, monkeypatch, end):
     await runner.start()
     question = await runner.run(ASK)
     if end == "expired at the gateway":
         monkeypatch.setattr(unanswered, "wall_ms", lambda: question.expires_at_ms)
     if end == "no":
         await runner.answer(question, "no")
-    elif end != "timer":
+    elif end == "timer":
+        clock.advance(600)
+    else:
         runner.table.handle(Kill(question.approval, 1, "cancel"))
     await until_true(lambda: runner.decisions, WAIT_S, "a response")
     await runner.start()

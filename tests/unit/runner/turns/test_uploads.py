@@ -60,14 +60,15 @@ async def test_new_deletes_the_uploads_of_earlier_conversations_once_they_are_id
 
 
 @pytest.mark.parametrize("limit", [(uploads, "RETENTION_S"), (retention, "SOURCE_MAX_BYTES")])
-async def test_a_sweep_spares_an_open_request(runner, monkeypatch, limit):
-    monkeypatch.setattr(retention, "SWEEP_INTERVAL_S", 0.01)
-    await runner.start()
+async def test_a_sweep_spares_an_open_request(runner, clock, monkeypatch, limit):
+    await runner.start(approval_timeout_s=86_400, idle_timeout_s=86_400)
     await runner.say("hello", **message("one", "a"))
     question = await runner.run("run x", **message("two", "b"))
-    monkeypatch.setattr(*limit, 0)
+    monkeypatch.setattr(*limit, 0)  # no question stays open for a whole retention period
+    assert await clock.pass_timer(retention) == 3600
     await until_kept(runner, "b")
     await runner.answer(question, "yes", **message("two"))
+    await clock.pass_timer(retention)
     await until_kept(runner)
 
 
@@ -109,7 +110,7 @@ def test_a_linked_folder_is_not_followed(tmp_path, level):
     assert not kept.store(file("b")).parent.is_symlink()
 
 
-async def test_a_one_off_leaves_only_what_its_agent_wrote(runner, monkeypatch, tmp_path):
+async def test_a_one_off_leaves_only_what_its_agent_wrote(runner, clock, tmp_path):
     (tmp_path / "shop").mkdir()
     await runner.start(projects={"shop": {"path": str(tmp_path / "shop"), "checkout": "shared"}})
     await runner.say("sh touch report", **message("one", "a", one_off=True))
@@ -117,9 +118,7 @@ async def test_a_one_off_leaves_only_what_its_agent_wrote(runner, monkeypatch, t
     await runner.answer(question, "yes", **message("two"))
     await runner.stop()
     assert len(list(runner.channels.glob("*.session"))) == 2
-    for module in (retention, uploads):
-        monkeypatch.setattr(module, "RETENTION_S", 0)
-    monkeypatch.setattr("corral.runner.acp.work.work_log.RETENTION_S", 0)
+    clock.advance(retention.RETENTION_S + 1)
     await runner.start()
     await until_true(lambda: not list(runner.channels.glob("retention-*/*/*")), WAIT_S, "a sweep")
     assert [path.name for path in runner.channels.rglob("*") if path.is_file()] == ["report"]
@@ -129,12 +128,14 @@ async def test_a_one_off_leaves_only_what_its_agent_wrote(runner, monkeypatch, t
 @pytest.mark.parametrize(
     "flags", suites.sample_cases([[False], [True, False], [False, True]], every=3)
 )
-async def test_any_other_conversation_keeps_its_session(runner, monkeypatch, flags):
-    monkeypatch.setattr(retention, "RETENTION_S", 0)
+async def test_any_other_conversation_keeps_its_session(runner, clock, flags):
     await runner.start()
     for flag in flags:
         before = await runner.say("show sessionId", **message("one", unprompted=True, one_off=flag))
+    await runner.stop()
+    clock.advance(retention.RETENTION_S + 1)
     await runner.start()
+    await clock.wait_for_timer(retention)  # so the first sweep is over
     assert await runner.say("show sessionId", **message("one")) == before
 
 

@@ -1,5 +1,6 @@
 """An unfinished prompt's notice lists its tool calls, and claims no more than is known."""
 
+import asyncio
 import json
 import os
 
@@ -10,13 +11,25 @@ from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.acp.work.work_log import WorkLog, WorkStore
 from corral.runner.protocol.messages import Finished, Forget, Go, Kill, Progress, Query, RunState
 from corral.runner.replies.redaction import Secrets
-from corral.runner.runs import acp_run as run
+from corral.runner.runs.acp_run import AcpRun
 from corral.runner.storage.directories import Channel
 from tests.unit.runner.runner_host import AGENT, WAIT_S
 
+WEEK_S = 7 * 86_400
 KEY = "sk-it's-a-secret-value"
 UNKNOWN = "Started, result unknown"
 DONE = {"sessionUpdate": "tool_call_update", "status": "completed"}
+
+
+async def skip_to_slow_reports(clock):
+    """From then on, a report names the latest call even if that has ended."""
+    await clock.wait_for_timer(AcpRun._report_progress)
+    clock.advance(15)
+
+
+async def read_progress(runner, clock):
+    async with clock.passing_timers(AcpRun._report_progress):
+        return await runner.wait_for(Progress)
 
 
 def start(command, **arguments):
@@ -142,21 +155,19 @@ GEMINI_DETAILS = {"content": {"type": "text", "text": f"[in a (b)] ({PURPOSE}) [
         {"content": [GEMINI_DETAILS]},
     ],
 )
-async def test_progress_describes_a_command_that_questions_and_lists_show(
-    runner, monkeypatch, fields
-):
-    monkeypatch.setattr(run, "PROGRESS_INTERVAL_MAX_S", 0.005)
+async def test_progress_describes_a_command_that_questions_and_lists_show(runner, clock, fields):
     call = {"toolCallId": "a", "kind": "execute", "title": SCRIPT, **fields}
     done = json.dumps(DONE | {"toolCallId": "a"})
     steps = f"call {json.dumps(call)}\npause\nupdate {done}\nDone.\npause\nerror failed"
-    await runner.start(progress=True, environment={"API_KEY": KEY})
+    await runner.start(progress=True, environment={"API_KEY": KEY}, turn_timeout_s=WEEK_S)
     question = await runner.run(steps)
     assert SCRIPT.encode() in question.reply
 
     prepared = await runner.prepare("yes", approval=question.approval.encode())
     runner.table.handle(Go(prepared.turn, 1))
+    await skip_to_slow_reports(clock)
     for text in (b"", b"Done."):  # while it runs, and after it
-        while (report := await runner.wait_for(Progress)).text != text:
+        while (report := await read_progress(runner, clock)).text != text:
             pass
         assert report.activity == b"Lint (all) with [redacted]"
         runner.resume_agent()
@@ -166,22 +177,26 @@ async def test_progress_describes_a_command_that_questions_and_lists_show(
 
 
 @pytest.mark.suite("full")
-async def test_an_active_agent_is_reported_although_nothing_changes(runner, monkeypatch):
-    monkeypatch.setattr(run, "PROGRESS_INTERVAL_MAX_S", 0.005)
-    await runner.start(progress=True)
+async def test_an_active_agent_is_reported_although_nothing_changes(runner, clock):
+    await runner.start(progress=True, turn_timeout_s=WEEK_S)
     prepared = await runner.prepare("tool read app.py\npause\ntool read app.py\npause")
     runner.table.handle(Go(prepared.turn, 1))
-    report = await runner.wait_for(Progress)
+    await skip_to_slow_reports(clock)
+    report = await read_progress(runner, clock)
     assert report.activity == b"app.py"
     runner.resume_agent()
-    assert await runner.wait_for(Progress) == report
+    assert await read_progress(runner, clock) == report
+    runner.resume_agent()
 
 
 @pytest.mark.suite("full")
-async def test_a_call_that_a_timeout_aborts_is_not_finished(runner):
-    await runner.start(turn_timeout_s=3)
+async def test_a_call_that_a_timeout_aborts_is_not_finished(runner, clock):
+    await runner.start(turn_timeout_s=777)
     question = await runner.run("ask execute deploy\nsh head -n 1\ntool execute deploy\npause")
-    result = await runner.answer(question, "yes")  # `head` waits for the runner's cancel
+    answer = asyncio.create_task(runner.answer(question, "yes"))
+    await until_true(lambda: runner.decisions, WAIT_S, "a response")
+    clock.advance(777)  # `head` waits for the runner's cancel
+    result = await answer
     assert result.outcome == "timeout"
     assert result.work.decode() == f"{UNKNOWN}: `deploy`. There may be more."
 

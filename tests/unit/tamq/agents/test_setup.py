@@ -5,6 +5,7 @@ import json
 import os
 import socket
 import tomllib
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -12,17 +13,43 @@ from click.testing import CliRunner
 from corral.core import control_socket
 from corral.core.errors import CorralError
 from corral.tamq.agents.setup import FRAGMENTS, with_options
+from corral.tamq.cli import doctor
+from corral.tamq.cli.connect import Target
 from corral.tamq.client import Client
 from corral.tamq.main import cli
 from tests.harness.agents.lab import write, write_script
 
+# What `tamq setup --write` saved up to release 0.10, and the user's own rule.
+WIDE_RULES = {
+    "claude": (
+        ".claude/settings.json",
+        '{"permissions": {"allow": ["Bash(tamq ack:*)", "Bash(cowboy reply:*)", "Bash(own)"]}}',
+    ),
+    "codex": (
+        ".codex/rules/corral.rules",
+        (
+            'prefix_rule(pattern=["tamq", "ack"], decision="allow")\n'
+            'prefix_rule(pattern=["cowboy", "reply"], decision="allow")\n'
+            'prefix_rule(pattern=["own"], decision="allow")\n'
+        ),
+    ),
+    "gemini": (
+        ".gemini/policies/corral.toml",
+        (
+            '# own\n[[rule]]\ndecision = "allow"\npriority = 100\nmcpName = "corral"\n'
+            'toolName = ["ack", "reply", "history"]\n[[rule]]\ndecision = "allow"\npriority = 100\n'
+            'toolName = "run_shell_command"\ncommandPrefix = ["tamq ack", "cowboy reply"]\n'
+        ),
+    ),
+}
+
 
 @pytest.fixture
-def setup(tmp_path):
-    environ = dict.fromkeys(
-        ["CODEX_HOME", "CLAUDE_CONFIG_DIR", "GEMINI_CLI_HOME", "XDG_CONFIG_HOME"]
-    )
-    runner = CliRunner(env=environ | {"HOME": str(tmp_path)})
+def setup(tmp_path, monkeypatch):
+    for name in ("CODEX_HOME", "CLAUDE_CONFIG_DIR", "GEMINI_CLI_HOME", "XDG_CONFIG_HOME"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    runner = CliRunner()
 
     def run(*arguments, socket="/run/tamq.sock", status=0):
         result = runner.invoke(cli, ["--socket", socket, "setup", *arguments, "--json"])
@@ -39,6 +66,55 @@ def test_setup_writes_only_on_request_and_is_idempotent(setup, tmp_path, agent):
     assert setup(agent, "--write")["written"] == list(printed)
     assert {str(one): one.read_text() for one in tmp_path.rglob("*") if one.is_file()} == printed
     assert setup(agent, "--write")["written"] == []
+
+
+@pytest.mark.parametrize("agent", FRAGMENTS)
+def test_setup_approves_the_reply_tool_but_not_the_command(setup, agent):
+    text = "".join(setup(agent)["files"].values())
+    assert "reply" in text
+    assert "cowboy" not in text
+
+
+def test_run_approves_the_reply_tool_but_not_the_command(tmp_path):
+    write_script(tmp_path / "claude", "echo --allowedTools")
+    _, option = with_options([str(tmp_path / "claude")], ["tamq", "mcp"])
+    rules = "mcp__corral__ack,mcp__corral__reply,mcp__corral__history,Bash(tamq ack:*)"
+    assert option == f"--allowedTools={rules}"
+
+
+def check_approvals(folder):
+    results = doctor.run(Target(folder / "absent.sock", None))
+    return next(result for result in results if result["check"] == "approvals")
+
+
+@pytest.mark.parametrize("agent", WIDE_RULES)
+def test_the_doctor_names_a_wide_rule_and_setup_removes_it(setup, tmp_path, agent):
+    name, text = WIDE_RULES[agent]
+    write(tmp_path / name, text)
+    finding = check_approvals(tmp_path)
+    assert (finding["level"], finding["code"]) == ("warning", "reply_rule_wide")
+    assert f"{tmp_path / name} has " in finding["text"]
+    assert f"'tamq setup {agent} --write'" in finding["text"]
+    setup(agent, "--write")
+    after = (tmp_path / name).read_text()
+    assert (after.count("cowboy"), after.count("tamq"), after.count("own")) == (0, 1, 1)
+    assert check_approvals(tmp_path)["level"] == "ok"
+
+
+def test_roots_doctor_reads_the_rules_of_the_sockets_owner(setup, tmp_path, monkeypatch):
+    name, text = WIDE_RULES["codex"]
+    write(tmp_path / "alice" / name, text)
+    monkeypatch.setattr(doctor, "os", Mock(geteuid=Mock(side_effect=[0, 1000, 1000])))
+    monkeypatch.setattr(doctor.pwd, "getpwuid", {1000: Mock(pw_dir=f"{tmp_path}/alice")}.get)
+    assert f"{tmp_path}/alice/{name}" in check_approvals(tmp_path)["text"]
+
+
+def test_a_rule_against_the_command_is_not_wide(setup, tmp_path):
+    file = tmp_path / ".claude/settings.json"
+    write(file, {"permissions": {"deny": ["Bash(cowboy reply:*)"]}})
+    assert check_approvals(tmp_path)["level"] == "ok"
+    setup("claude", "--write")
+    assert json.loads(file.read_text())["permissions"]["deny"] == ["Bash(cowboy reply:*)"]
 
 
 def test_toml_keeps_its_comments_mode_and_symlink(setup, tmp_path):

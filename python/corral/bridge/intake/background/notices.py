@@ -15,7 +15,7 @@ from corral.bridge.intake.background.queries import Queries, Report, Work
 from corral.bridge.intake.background.rules import Speaker
 from corral.bridge.intake.command_replies import NO_REQUESTS
 from corral.bridge.intake.visibility import sent_ms
-from corral.bridge.ledger import pull_stops
+from corral.bridge.ledger import costs, pull_stops
 from corral.bridge.ledger.background import SQL, Conversation
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.client import MatrixRooms
@@ -80,6 +80,8 @@ class WorkNotices:
             found = [one for one in found if one.key == row["context_key"]]
         if row["kind"] == NoticeKind.END_LOOPS:
             found = [one for one in found if not one.is_isolated]
+        if row["kind"] == NoticeKind.NOTHING_TO_CANCEL:
+            found = [one for one in found if not one.is_issue_task]
         if row["kind"] == NoticeKind.ACCESS_LOST:
             found = await self._add_pull_conversations(row, found)
         return [one for one in found if one.ghost in self.names]
@@ -114,11 +116,16 @@ class WorkNotices:
             _log.warning("background work not stopped", kind=row["kind"], room_id=row["room_id"])
         elif not report.work:
             return None
-        return join_paragraphs(
+        text = join_paragraphs(
             _CAUSES.get(row["kind"]),
             self._format_fates(row, report.work),
             texts.format_silence(report.silent, self.names),
         )
+        if row["kind"] == NoticeKind.OVER_BUDGET and row["first_job"] and row["sender"]:
+            stopped = report.work[0].conversation if report.work else conversations[0]
+            await costs.report_background_stop(self.queries.ledger, row, stopped.context_id, text)
+            return None
+        return text
 
     async def _release_task(self, row: Row, conversations: list[Conversation]) -> Problem | None:
         """A query that names a task tells the runner that no retry of it will come."""

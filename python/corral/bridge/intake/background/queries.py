@@ -147,4 +147,4 @@ def _read_report(view: ports.TaskView) -> list[Entry] | None:
         text, _ = content.compose_reply(view.text, view.artifacts)
         return work.decode_report(text)
     is_declined = view.state is ports.TaskState.REJECTED or view.notice == "approval_expired"
-    return [] if is_declined else None  # an earlier release declines, and knows of no such work
+    return [] if is_declined else None  # a runner that declines knows of no such work

@@ -15,13 +15,11 @@ from corral.bridge.ledger.schedules.schedule import Schedule, Source, StopReason
 from corral.bridge.ledger.schedules.store import SQL, Requester, ScheduleError
 from corral.core.chat import commands
 from corral.core.chat.grammar import parse_message
-from corral.core.times.misreads import find_misreads
+from corral.core.times.misreads import describe_hours, find_doubt
 from corral.core.times.recurrence import AHEAD_MAX, FORMS, RecurrenceError, parse_when, parse_whole
 from corral.core.wire.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
 
 COMMANDS: Final = (commands.SCHEDULE, commands.SCHEDULES, commands.UNSCHEDULE)
-# Unused; release 0.3 exports it.
-COMMAND: Final = re.compile(rf"(?i)!({'|'.join(one.name for one in COMMANDS)})(?:\s+|\Z)")
 _VERB: Final = re.compile(r"(?:(pause|resume|quiet|list|help)(?:\s+|\Z))?", re.IGNORECASE)
 
 
@@ -99,7 +97,7 @@ async def end_redacted(
 async def _create(
     connection: Connection, command: Mention, text: str, limits: ScheduleLimits, *, quiet: bool
 ) -> str:
-    """Store the schedule that `text` describes, and return the confirmation."""
+    """Store the schedule that `text` describes, and return the confirmation or a question."""
     if command.ambiguous:
         raise ScheduleError("several agents are here, so mention one before `!schedule`")
     if command.attachments:
@@ -107,9 +105,11 @@ async def _create(
     written_at = await _read_written_time(connection, command)
     zone = command.time_zone or limits.time_zone
     recurrence, first_at, prompt = await asyncio.to_thread(parse_when, text, written_at, zone)
-    when = text.rstrip().removesuffix(prompt)
-    form = "!schedule quiet {}: TEXT" if quiet else "!schedule {}: TEXT"
-    notes = await asyncio.to_thread(find_misreads, when, prompt, written_at, zone, form)
+    store.check_request(prompt, limits)
+    doubt = await asyncio.to_thread(find_doubt, text, written_at, zone)
+    if doubt:
+        return texts.format_doubt(doubt, "!schedule quiet" if quiet else "!schedule")
+    hours = await asyncio.to_thread(describe_hours, text, prompt)
     # A quoted message becomes part of the text, if both fit.
     quoted = f"{prompt}\n\n{command.quote}"
     if prompt and len(quoted.encode()) <= SCHEDULE_PROMPT_MAX_BYTES:
@@ -117,7 +117,7 @@ async def _create(
     by = _make_requester(command)
     timing = (recurrence, first_at)
     created = await store.create_schedule(connection, by, timing, prompt, limits, quiet=quiet)
-    confirmation = notes.add_to(texts.format_created(created))
+    confirmation = f"{hours}\n\n{texts.format_created(created)}".lstrip()
     return confirmation + await warn_of_budget(connection, created, limits.budgets)
 
 
@@ -131,11 +131,11 @@ async def _schedule_retry(
     by = _make_requester(command)
     try:
         timing = await asyncio.to_thread(parse_whole, when, written_at, zone)
-        notes = await asyncio.to_thread(find_misreads, when, "", written_at, zone)
+        hours = await asyncio.to_thread(describe_hours, when, "")
         reply = await retries.create_retry(
             connection, by, job_id, timing, limits, command.retry_with
         )
-        return notes.add_to(reply)
+        return f"{hours}\n\n{reply}".lstrip()
     except RecurrenceError as error:
         # A retry runs once, so the error must not suggest repeating forms.
         problem = str(error).replace(FORMS, retries.FORMS)

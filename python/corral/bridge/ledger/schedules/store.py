@@ -46,6 +46,16 @@ class Requester:
     plain: bool
 
 
+def check_request(prompt: str, limits: ScheduleLimits) -> None:
+    """Raise `ScheduleError` if no schedule can have this text, whatever its time."""
+    if not limits.per_user_max:
+        raise ScheduleError("the operator has turned schedules off")
+    if not prompt:
+        raise ScheduleError("write what the agent should do after the time")
+    if len(prompt.encode()) > SCHEDULE_PROMPT_MAX_BYTES:
+        raise ScheduleError(f"the text is longer than {SCHEDULE_PROMPT_MAX_BYTES} bytes")
+
+
 async def create_schedule(
     connection: Connection,
     by: Requester,
@@ -58,12 +68,7 @@ async def create_schedule(
     """Store a schedule with its recurrence and first instant. Raises `ScheduleError`."""
     recurrence, first_at = timing
     prompt = storable(prompt).strip()
-    if not limits.per_user_max:
-        raise ScheduleError("the operator has turned schedules off")
-    if not prompt:
-        raise ScheduleError("write what the agent should do after the time")
-    if len(prompt.encode()) > SCHEDULE_PROMPT_MAX_BYTES:
-        raise ScheduleError(f"the text is longer than {SCHEDULE_PROMPT_MAX_BYTES} bytes")
+    check_request(prompt, limits)
     await _check_gap(recurrence, first_at, limits)
     await connection.execute(SQL["lock_creation"])
     if await connection.fetchval(SQL["count_owned"], by.sender) >= limits.per_user_max:

@@ -16,6 +16,7 @@ from corral.bridge.ledger.schedules.schedule import (
     Source,
     StopReason,
 )
+from corral.core.times.misreads import Doubt
 from corral.core.times.recurrence import FORMS
 
 LISTED_MAX: Final = 50
@@ -50,6 +51,17 @@ def format_created(schedule: Schedule) -> str:
     if schedule.source == Source.AGENT:
         lead = f"The agent made it for {_format_code(schedule.owner or '')}, with this text:"
     return f"{text} {lead}\n\n{_format_block(prompt)}"
+
+
+def format_doubt(doubt: Doubt, command: str) -> str:
+    """Offer each reading as a command to copy."""
+    paragraphs = [f"Not scheduled: {doubt.problem}."]
+    for reading in doubt.readings:
+        paragraphs.append(f"To run it {reading.describe()}, send:")
+        paragraphs.append(_format_block(f"{command} {reading.text}"))
+    if doubt.hint:
+        paragraphs.append(doubt.hint)
+    return "\n\n".join(paragraphs)
 
 
 def format_waiting(schedule: Schedule, cause: str, run_prompt: str) -> str:

@@ -8,6 +8,8 @@
 --   5_unprompted     schedules, webhooks and late output
 --   6_operations     usage, alerts and restores
 --   7_accounts       ordinary accounts and encryption
+--   8_pulls          followed pull requests
+--   9_issues         issue tasks
 --
 -- A `ghost` column holds an agent's name. "Content" marks what a person or an agent wrote.
 -- sql/history.sql creates the list of applied migrations.
@@ -53,10 +55,11 @@ CREATE TABLE bridge_processed_events (
     processed_at timestamptz NOT NULL DEFAULT statement_timestamp()
 );
 
--- One row: the access defaults of the release that created this ledger.
+-- One row: the access defaults of the release that created this ledger. They no longer apply, and are
+-- cleared once the operator has been told whom that shuts out.
 CREATE TABLE bridge_access (
-    open_by_default boolean PRIMARY KEY,  -- anyone may use an agent that has no allow list
-    admits_bridged  boolean NOT NULL DEFAULT true  -- so may people on bridged networks
+    open_by_default boolean PRIMARY KEY,  -- anyone could use an agent that had no allow list
+    admits_bridged  boolean NOT NULL DEFAULT true  -- so could people on bridged networks
 );
 
 -- The users that `create-users` has seen. `created`: it made the account.

@@ -7,8 +7,8 @@ CREATE TABLE bridge_delegations (
     event_id           text        NOT NULL,  -- without a leading "$", it is no Matrix event
     ghost              text        NOT NULL,
     sender             text        NOT NULL,  -- or a schedule's or webhook's owner; may be empty
-    origin             text        NOT NULL DEFAULT 'message',  -- or schedule, webhook, late, pull
-    origin_name        text,  -- of the schedule or webhook, or the pull request's number
+    origin             text        NOT NULL DEFAULT 'message',  -- or schedule, webhook, late, pull, issue, label
+    origin_name        text,  -- of the schedule or webhook, or the pull request's or issue's number
     traceparent        text,
     created_at         timestamptz NOT NULL DEFAULT statement_timestamp(),
 
@@ -81,7 +81,8 @@ CREATE TABLE bridge_delegations (
     polls              bigint      NOT NULL DEFAULT 0,
     poll_failures      integer     NOT NULL DEFAULT 0,  -- in a row
     running_since      timestamptz,  -- while the agent works; for the budgets
-    cost               float8      NOT NULL DEFAULT 0,  -- as the agent reports it
+    cost               float8      NOT NULL DEFAULT 0,  -- what was charged through this job
+    cost_task          text,  -- in bridge_task_costs; NULL: its own task
 
     -- Waits and holds
     wait_cause         text,  -- see corral/bridge/wait_causes.py
@@ -110,6 +111,7 @@ CREATE TABLE bridge_delegations (
 
     -- Cancellation
     canceled_by        text,  -- who asked for it
+    budget_stop        text,  -- the reason, if a used-up budget has asked for it
     withdrawn_by       text,  -- the notice of the stop that took it from the queue
     cancel_due_at      timestamptz,  -- the next attempt to cancel its abandoned task
     cancel_sent        boolean     NOT NULL DEFAULT false,  -- an attempt was possibly sent
@@ -160,6 +162,8 @@ CREATE TABLE bridge_delegations (
     pull_notice        text,  -- content: what is posted if no turn runs
     rings              boolean     NOT NULL DEFAULT false,  -- that notice notifies its owner
     audience           text[]      NOT NULL DEFAULT '{}',  -- see `core.wire.pulls.is_audience`
+
+    issue              text,  -- in bridge_issues; every job in that task's conversation has it
 
     -- An operator's review of an `ambiguous` or `dead` job
     resolved_at        timestamptz,
@@ -212,6 +216,7 @@ CREATE INDEX bridge_delegations_asking ON bridge_delegations (sender) WHERE stat
 CREATE INDEX bridge_delegations_offline ON bridge_delegations (ghost) WHERE wait_cause = 'offline';
 CREATE INDEX bridge_delegations_to_cancel ON bridge_delegations (cancel_due_at)
     WHERE cancel_due_at IS NOT NULL;
+CREATE INDEX bridge_delegations_by_issue ON bridge_delegations (issue) WHERE issue IS NOT NULL;
 CREATE INDEX bridge_delegations_steering ON bridge_delegations (steers) WHERE steers IS NOT NULL;
 CREATE INDEX bridge_delegations_unsent ON bridge_delegations (queued_behind) WHERE follows_retry;
 CREATE INDEX bridge_delegations_unfinished ON bridge_delegations (terminal_at)

@@ -69,9 +69,16 @@ RETURNS boolean LANGUAGE sql STABLE AS $$
                AND NOT bridge_is_offline(coalesce(older.moved_to, older.room_id), older.ghost))
 $$;
 
--- The thread in a context key ("ROOM THREAD", and a line more after `!new`), or '' for a room's.
+-- The context id in the key of an issue task's or a follow-up's conversation, or else NULL.
+CREATE FUNCTION bridge_task_context(context_key text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT nullif(split_part(split_part(context_key, E'\n', 2), ':', 3), '')
+$$;
+
+-- What orders an agent's jobs in a room, with order per conversation: a task's context id, the
+-- thread in a context key ("ROOM THREAD", and a line more after `!new`), or '' for a room's.
 CREATE FUNCTION bridge_context_thread(context_key text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
-    SELECT split_part(split_part(coalesce(context_key, ''), E'\n', 1), ' ', 2)
+    SELECT coalesce(bridge_task_context(context_key),
+                    split_part(split_part(coalesce(context_key, ''), E'\n', 1), ' ', 2))
 $$;
 
 -- A new state ends a wait. Preparing a call does not.
@@ -138,17 +145,25 @@ CREATE TRIGGER bridge_undelivered_answer AFTER UPDATE ON bridge_delegation_contr
           AND (OLD.state <> 'prepared' OR NEW.error_code IS DISTINCT FROM 'job_ended'))
     EXECUTE FUNCTION bridge_undelivered_answer();
 
--- Each event that a job posts gets a row in bridge_links.
+-- Each event that a job posts gets a row in bridge_links. It has a task's key only if the job may
+-- have reached the agent, because a pull request's notice has no conversation to continue.
 CREATE FUNCTION bridge_link(job bridge_delegations, sent text[]) RETURNS void
 LANGUAGE plpgsql AS $$
+DECLARE
+    in_task boolean := bridge_task_context(job.context_key) IS NOT NULL
+                       AND (job.task_id IS NOT NULL OR job.attempts > job.never_left);
 BEGIN
-    INSERT INTO bridge_links (event_id, ghost, asker, room_id, own, context_key, pull)
+    INSERT INTO bridge_links AS l (event_id, ghost, asker, room_id, own, context_key, pull, issue)
     SELECT DISTINCT id, job.ghost, job.sender, coalesce(job.moved_to, job.room_id),
-           (id = ANY (sent)) IS TRUE, split_part(job.context_key, E'\n', 1),
-           CASE WHEN id = ANY (sent) THEN job.pull END
+           (id = ANY (sent)) IS TRUE,
+           CASE WHEN in_task AND id = ANY (sent) THEN job.context_key
+                ELSE split_part(job.context_key, E'\n', 1) END,
+           CASE WHEN id = ANY (sent) THEN job.pull END, CASE WHEN id = ANY (sent) THEN job.issue END
       FROM unnest(sent || coalesce(job.thread_root, job.event_id)) AS id
      WHERE id IS NOT NULL
-    ON CONFLICT (event_id, ghost, asker) DO UPDATE SET used_at = excluded.used_at;
+    ON CONFLICT (event_id, ghost, asker) DO UPDATE
+       SET used_at = excluded.used_at,
+           context_key = CASE WHEN in_task AND excluded.own THEN excluded.context_key ELSE l.context_key END;
 END $$;
 
 CREATE FUNCTION bridge_link_job() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -196,7 +211,9 @@ CREATE FUNCTION bridge_count_usage() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     called  boolean := NEW.attempts > NEW.never_left;
     running boolean := NEW.state = 'awaiting_task' OR (NEW.state = 'a2a_prepared' AND called);
-    ran     boolean := called AND NEW.state = 'reply_pending' AND OLD.state <> 'reply_pending';
+    -- An issue task that met an obstacle has called no model.
+    ran     boolean := called AND NEW.state = 'reply_pending' AND OLD.state <> 'reply_pending'
+                       AND starts_with(NEW.error_code, 'issue_') IS NOT TRUE;
     spent_s float8  := 0;
 BEGIN
     IF running AND NEW.wait_cause IS NULL THEN
@@ -208,7 +225,7 @@ BEGIN
     IF ran OR spent_s > 0 OR NEW.cost > OLD.cost THEN
         INSERT INTO bridge_usage AS u
         VALUES (date_bin('15 minutes', statement_timestamp(), 'epoch'), NEW.ghost, bridge_payer(NEW),
-                NEW.origin <> 'message', ran::integer, spent_s, NEW.cost - OLD.cost)
+                NEW.origin NOT IN ('message', 'issue'), ran::integer, spent_s, NEW.cost - OLD.cost)
         ON CONFLICT (starts_at, ghost, payer, unprompted) DO UPDATE
            SET runs = u.runs + excluded.runs, run_time_s = u.run_time_s + excluded.run_time_s,
                cost = u.cost + excluded.cost;

@@ -34,6 +34,7 @@ CREATE TABLE bridge_links (
     own         boolean     NOT NULL,  -- the ghost sent it
     context_key text,
     pull        text,  -- it is a message about that pull request
+    issue       text,  -- or about that task of bridge_issues
     used_at     timestamptz NOT NULL DEFAULT statement_timestamp(),
     PRIMARY KEY (event_id, ghost, asker)
 );
@@ -61,6 +62,8 @@ CREATE TABLE bridge_room_notices (
     -- Text. Most kinds get theirs when they are posted.
     body        text,  -- content: cleared once it is posted
     named_jobs  text[],  -- their messages are read from the room
+    command     text,  -- content: an `!issue` that has no reply yet
+    plain       boolean     NOT NULL DEFAULT false,  -- its tasks are answered as in a direct chat
 
     -- Outcome
     event_id    text,

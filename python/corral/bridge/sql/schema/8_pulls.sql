@@ -40,10 +40,10 @@ LANGUAGE sql STABLE AS $$
       FROM bridge_pull_stopped_at(job.ghost, job.pull) AS stopped_at
 $$;
 
--- The stop of a follow-up holds for its pull request, and any other for the job's task.
+-- The stop of a follow-up holds for its pull request, and any other, also a reply's, for the job's task.
 CREATE FUNCTION bridge_record_stop(job bridge_delegations) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    IF job.pull IS NULL THEN
+    IF job.pull IS NULL OR job.origin = 'message' THEN
         INSERT INTO bridge_stopped_tasks (ghost, task) VALUES (job.ghost, bridge_first_job(job))
         ON CONFLICT (ghost, task) DO UPDATE SET stopped_at = excluded.stopped_at;
     ELSE

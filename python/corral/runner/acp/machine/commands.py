@@ -4,7 +4,14 @@ import math
 
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine import effects, events, process_trees, work
-from corral.runner.acp.machine.items import CallUpdate, Command, ListedCall, OpenCall, Source, Stop
+from corral.runner.acp.machine.items import (
+    CallUpdate,
+    Command,
+    Discovery,
+    ListedCall,
+    OpenCall,
+    StopState,
+)
 from corral.runner.acp.machine.process_trees import Tree
 from corral.runner.acp.machine.state import Answering, State
 from corral.runner.vendors.work_signs import Result, Started
@@ -20,18 +27,28 @@ COMMAND_LINES_MAX = 16  # of one call
 
 
 def apply_scan(state: State, event: events.ProcessesScanned) -> None:
+    """Update the list of the agent's running commands, after its processes were read anew."""
     scan(state, event.grace_s, adopts=event.adopts)
 
 
 def scan(state: State, grace_s: float = math.inf, *, adopts: bool = False) -> None:
+    """Update the list of the agent's running commands from the latest reading of /proc.
+
+    New processes are added as commands, except during a prompt, whose tool calls may yet name
+    them; `adopts` includes those too. Once nothing runs any more, the agent has `grace_s` to
+    react.
+    """
     trees = assign_processes(state)
     if adopts or not isinstance(state.agent, Answering):
         adopt_trees(state, trees)
-    work.review(state, grace_s)
+    work.refresh(state, grace_s)
 
 
 def assign_processes(state: State) -> list[Tree]:
-    """Drop the commands that have exited, and return the processes that no item has."""
+    """Match the scanned processes with the known commands, and drop the commands that have exited.
+
+    Returns the processes that belong to no known command, grouped into process trees.
+    """
     seen = state.now.scan
     if seen is None or seen.commands is None:
         return []
@@ -49,7 +66,7 @@ def assign_processes(state: State) -> list[Tree]:
 
 
 def adopt_trees(state: State, trees: list[Tree]) -> None:
-    """Make an item of each command. Open calls give theirs a name, oldest first."""
+    """Track each newly found process tree as a command. Open tool calls name them, oldest first."""
     calls = state.inventory.running_calls
     for call, tree in zip(calls, trees, strict=False):
         call.item = _add_command(state, [tree], call.text)
@@ -61,36 +78,45 @@ def adopt_trees(state: State, trees: list[Tree]) -> None:
 
 
 def name_command(_state: State, event: events.CommandNamed) -> None:
+    """Give a tracked command the command line that was read from /proc as its description."""
     event.item.text = event.text
 
 
 def scan_settling(state: State, _event: events.SettleTimerFired) -> None:
+    """Update the list of running commands, and do so again soon while some are about to exit."""
     scan(state)
     inventory = state.inventory
     now_ms = state.now.wall_ms
     exits_by_ms = max(inventory.dismissed_ms + DISMISSAL_MS, inventory.kill_ended_ms + SETTLE_MS)
     expects_exit = bool(inventory.items) and now_ms < exits_by_ms
-    if expects_exit or any(now_ms < item.settles_ms for item in inventory.commands):
+    is_any_settling = any(now_ms < item.settles_ms for item in inventory.commands)
+    if expects_exit or is_any_settling:
         scan_soon(state)
 
 
 def scan_soon(state: State) -> None:
+    """Set a timer to read the agent's processes again, because some are about to exit."""
     state.emit(effects.SetTimer(effects.Timer.SETTLE, SETTLE_SCAN_S, events.SettleTimerFired()))
 
 
 def let_settle(state: State, item: Command) -> None:
+    """Give a command a moment to exit after its tool call, before it counts as background."""
     item.settles_ms = state.now.wall_ms + SETTLE_MS
     scan_soon(state)
 
 
 def distrust_exits(state: State) -> None:
-    """From now on, a process that exits may have been ended, so that proves nothing."""
+    """Stop taking a command's exit as proof that its tool call has finished.
+
+    The runner is about to signal processes, so an exit may be its own doing.
+    """
     state.inventory.awaited.clear()
     for item in state.inventory.commands:
         item.settles_ms = 0
 
 
 def _add_command(state: State, trees: list[Tree], text: str) -> Command:
+    """Track these processes as one command. Without a `text`, its name is read from /proc."""
     members = [process for tree in trees for process in tree]
     item = Command(kind=WorkKind.COMMAND, origin=work.find_origin(state), text=text)
     item.processes = {process.key for process in members}
@@ -98,14 +124,15 @@ def _add_command(state: State, trees: list[Tree], text: str) -> Command:
     if state.now.scan is not None:
         item.sessions -= state.now.scan.agent_sessions
     if not text:
-        has_run_command = state.inventory.command_ms >= state.prompter.asked_ms
+        has_run_command = state.inventory.command_ms >= state.prompt_origin.asked_ms
         is_helper = state.traits.reports_all_calls and not has_run_command
-        item.source = Source.HELPER if is_helper else Source.SCAN
+        item.source = Discovery.HELPER if is_helper else Discovery.SCAN
         state.emit(effects.NameCommand(item, members[-1].pid))
     return work.add_item(state, item)
 
 
 def _attribute(state: State, item: Command, call: OpenCall) -> None:
+    """Link a command to the tool call that has started it."""
     item.call = call
     item.call_id = call.start.id
     item.is_awaited = not call.start.is_subagents  # the subagent waits for it
@@ -114,24 +141,27 @@ def _attribute(state: State, item: Command, call: OpenCall) -> None:
 
 
 def _drop_command(state: State, item: Command) -> None:
+    """Stop tracking a command, and record its tool call's result if that is known."""
     work.end_item(state, item)
     if item.listed_call is None:
         return
-    if item.stop is Stop.DISMISSED:
+    if item.stop is StopState.DISMISSED:
         state.emit(effects.SettleCall(item.listed_call, Result.STOPPED))
     elif state.now.wall_ms < item.settles_ms:
         state.emit(effects.SettleCall(item.listed_call, Result.FINISHED))
 
 
 def _record_ending(state: State, item: Command) -> None:
+    """Remember to tell of a command's end, unless it was too short or the agent killed it."""
     if not item.has_lasted:
         return
     inventory = state.inventory
     is_killing = any(call.kills for call in inventory.running_calls)
     has_killed = state.now.wall_ms < inventory.kill_ended_ms + SETTLE_MS
     has_failed = item.exit_status in range(1, 128)  # higher ones stand for a signal
-    if (is_killing or has_killed) and not has_failed:
-        item.raise_stop(Stop.DISMISSED)
+    may_be_killed = is_killing or has_killed
+    if may_be_killed and not has_failed:
+        item.raise_stop(StopState.DISMISSED)
     work.keep_ending(state, item)
 
 
@@ -139,11 +169,11 @@ def _record_ending(state: State, item: Command) -> None:
 
 
 def track_call(state: State, update: CallUpdate) -> None:
-    """Open a call, or add to what is known of it."""
+    """Record the start of a tool call, or add an update to what is known of it."""
     calls = state.inventory.open_calls
     has_room = update.id in calls or len(calls) < OPEN_CALLS_MAX
     if update.is_start and has_room:
-        prompt = state.prompter if isinstance(state.agent, Answering) else None
+        prompt = state.prompt_origin if isinstance(state.agent, Answering) else None
         calls[update.id] = OpenCall(update, prompt)
     call = calls.get(update.id)
     if call is None:
@@ -152,7 +182,7 @@ def track_call(state: State, update: CallUpdate) -> None:
     if not call.runs_command:
         return
     if update.command and update.command not in call.command_lines:
-        call.command_lines = [*call.command_lines[1 - COMMAND_LINES_MAX :], update.command]
+        call.command_lines = [*call.command_lines, update.command][-COMMAND_LINES_MAX:]
     state.inventory.command_ms = state.now.wall_ms
     state.emit(effects.NoteCommand(update.command))
     if update.is_start:
@@ -160,7 +190,11 @@ def track_call(state: State, update: CallUpdate) -> None:
 
 
 def follow_call(state: State, update: CallUpdate, *, is_listed: bool) -> None:
-    """Apply an update to the item of its call, which may be an earlier prompt's."""
+    """Apply a tool call's update to its command, and close the call if it has ended.
+
+    That call may be an earlier prompt's. `is_listed` says whether the update has also gone to
+    the prompt's stored list of tool calls.
+    """
     for item in state.inventory.unreported:
         if not isinstance(item, Command) or item.call_id != update.id:
             continue
@@ -178,7 +212,7 @@ def follow_call(state: State, update: CallUpdate, *, is_listed: bool) -> None:
 
 
 def await_command(state: State, sign: Started) -> None:
-    """The agent has moved a call's command to the background, and will report its end."""
+    """Record that the agent has put a command in the background, and will report its end."""
     inventory = state.inventory
     if call := inventory.open_calls.get(sign.call_id):
         call.background_key = sign.key
@@ -194,11 +228,13 @@ def await_command(state: State, sign: Started) -> None:
 
 
 def await_result(state: State, key: str, call: ListedCall) -> None:
+    """Remember a tool call whose result the agent will report later under this key."""
     if len(state.inventory.awaited) < work.ITEMS_MAX:
         state.inventory.awaited[key] = call
 
 
 def _end_call_of(state: State, item: Command, update: CallUpdate) -> None:
+    """Record the exit status of a command whose tool call has ended."""
     item.exit_status = update.exit_status
     if item in state.inventory.items:
         _record_ending(state, item)
@@ -206,6 +242,7 @@ def _end_call_of(state: State, item: Command, update: CallUpdate) -> None:
 
 
 def _close_call(state: State, call: OpenCall, listed: ListedCall | None) -> None:
+    """Look for what a finished tool call has left running, or has ended."""
     if call.kills:
         state.inventory.kill_ended_ms = state.now.wall_ms
         scan_soon(state)
@@ -217,7 +254,7 @@ def _close_call(state: State, call: OpenCall, listed: ListedCall | None) -> None
 
 
 def _find_survivors(state: State, call: OpenCall, listed: ListedCall | None) -> None:
-    """Make an item of the processes that outlive a call's report."""
+    """Track the processes that outlive their tool call's reported end, as a background command."""
     if call.background_key:
         _disown_dismissed(state)
     trees = assign_processes(state)
@@ -236,22 +273,30 @@ def _find_survivors(state: State, call: OpenCall, listed: ListedCall | None) -> 
         if listed is not None and not call.background_key:
             state.emit(effects.MarkOutlived(listed))
             let_settle(state, item)
-    work.review(state)
+    work.refresh(state)
 
 
 def _disown_dismissed(state: State) -> None:
-    """A scan is ahead of the reports. So a short-lived command can get a later one's processes."""
+    """Stop tracking young commands that the agent has stopped, so their processes are rematched.
+
+    A scan is ahead of the agent's reports, so a short-lived command can get a later one's
+    processes.
+    """
     for item in state.inventory.commands:
         is_recent = state.now.wall_ms < item.started_ms + DISMISSAL_MS
-        if item.stop is Stop.DISMISSED and is_recent:
+        if item.stop is StopState.DISMISSED and is_recent:
             _drop_command(state, item)
 
 
 def _disown_recent(state: State) -> None:
-    """A call's process can be seen before the call, and is then taken for something else."""
+    """Drop commands that were found just before a tool call began, so that the call can claim them.
+
+    A call's process can be seen before the call is reported, and is then taken for something else.
+    """
     now_ms = state.now.wall_ms
     for item in state.inventory.commands:
-        is_new = item.source is not Source.CALL and now_ms < item.started_ms + SETTLE_MS
+        is_unnamed = item.source is not Discovery.CALL
+        is_new = is_unnamed and now_ms < item.started_ms + SETTLE_MS
         has_shell = any(pid in item.sessions for pid, _ in item.processes)
         is_settling = not item.is_detached and now_ms < item.settles_ms
         if is_new or (has_shell and is_settling):

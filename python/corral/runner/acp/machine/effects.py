@@ -8,9 +8,9 @@ from collections.abc import Sequence, Set
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-from corral.runner.acp.machine.events import Cancel, Event, Scope
+from corral.runner.acp.machine.events import Cancel, CancelScope, Event
 from corral.runner.acp.machine.fieldless import Fieldless
-from corral.runner.acp.machine.items import Command, Item, ListedCall, Reported
+from corral.runner.acp.machine.items import Command, Item, ListedCall, ReportedItem
 from corral.runner.protocol.messages import PrepareRequest, RunResult
 from corral.runner.replies.outcome import AgentError
 from corral.runner.supervision.process_table import Key
@@ -20,23 +20,35 @@ from corral.runner.vendors.work_signs import Result
 
 
 class Then(NamedTuple):
-    """Apply this event, with a new snapshot, once the effects before it are done."""
+    """Feed a further event to the state machine, once the effects before this one are done.
+
+    It comes with a new reading of the time and the other outside facts.
+    """
 
     event: Event
 
 
 class Timer(Enum):
+    """The timers of a conversation. Setting one replaces its earlier setting."""
+
     WAIT = auto()  # between turns: a question's expiry, the next poll, or the idle timeout
     SETTLE = auto()  # for processes that are about to exit
 
 
 class SetTimer(NamedTuple):
+    """Start a timer that feeds `event` to the state machine after a delay.
+
+    Setting the same timer again, or clearing it, cancels that.
+    """
+
     timer: Timer
     delay_s: float
     event: Event
 
 
 class ClearTimer(NamedTuple):
+    """Cancel a timer, if it is set."""
+
     timer: Timer
 
 
@@ -44,39 +56,55 @@ class ClearTimer(NamedTuple):
 
 
 class AddToMessage(NamedTuple):
+    """Add the agent's output to the chat message that it is writing outside any request."""
+
     update: dict[str, Any]
 
 
 class AddNotice(NamedTuple):
-    """Add the agent's warning, which is no reason for a message of its own."""
+    """Add a warning of the agent's to the next message that it posts outside a request.
+
+    A warning is no reason for a message of its own.
+    """
 
     update: dict[str, Any]
 
 
 class DropEcho(NamedTuple):
-    """Remove an error that the agent has written as a message."""
+    """Remove an error's text from the message that the agent is writing outside a request.
+
+    Some agents write an error as a message too, and its notice would repeat it.
+    """
 
     error: str | AgentError
 
 
 class EndMessage(Fieldless):
-    """Post the message, unless the rate limit makes it wait."""
+    """Post what the agent has written outside a request, unless the rate limit makes it wait."""
 
 
 class FlushMessage(Fieldless):
-    pass
+    """Post what the agent has written outside a request now, whatever the rate limit."""
 
 
-class PostNothing(Fieldless):
-    """Post the reply that a producer does not show, with the cost and the count of own turns."""
+class PostQuietReply(Fieldless):
+    """Post a reply that the chat does not show, to pass on the cost of unprompted turns.
+
+    It also says how many turns the agent has run without a prompt.
+    """
 
 
 class PostNotice(NamedTuple):
+    """Post a notice to the chat, as a message that answers no request."""
+
     notice: RunResult
 
 
 class PostEndings(NamedTuple):
-    """Tell the sender of the request, if that is known, that this work has ended."""
+    """Tell the chat that these background commands or subagents have ended.
+
+    With a `request`, its sender is addressed.
+    """
 
     ended: Sequence[Item]
     request: PrepareRequest | None = None
@@ -84,13 +112,13 @@ class PostEndings(NamedTuple):
 
 
 class RouteOutput(NamedTuple):
-    """Send further output to this request's sender."""
+    """Address whatever the agent writes between requests to this request's sender."""
 
     request: PrepareRequest
 
 
-class UpdateReservation(Fieldless):
-    """Store the notice that a kill would leave true."""
+class UpdateKillNotice(Fieldless):
+    """Store the notice that the chat gets if the runner is killed now, or remove it."""
 
 
 OutputEffect = (
@@ -99,44 +127,56 @@ OutputEffect = (
     | DropEcho
     | EndMessage
     | FlushMessage
-    | PostNothing
+    | PostQuietReply
     | PostNotice
     | PostEndings
     | RouteOutput
-    | UpdateReservation
+    | UpdateKillNotice
 )
 
 # ------------------------------------------------------------ the reply, and questions
 
 
 class AddToReply(NamedTuple):
+    """Add an update of the agent's to the reply of the running prompt."""
+
     update: dict[str, Any]
 
 
 class SplitReply(NamedTuple):
-    """Post the reply's text so far as late output."""
+    """Post the reply's text so far as a separate message, and start the reply anew."""
 
     is_own_turns: bool
 
 
 class DropEchoFromReply(NamedTuple):
+    """Remove an error's text from the end of the agent's reply, so the chat sees it only once.
+
+    Some agents write an error into their reply too, and the failure's notice would repeat it.
+    """
+
     error: str
 
 
 class NoteInReply(NamedTuple):
+    """Add a sentence of the runner's own to the reply."""
+
     sentence: str
 
 
 class PassOnOpenCalls(Fieldless):
-    """Let late output know the prompt's open tool calls."""
+    """Keep following the tool calls that an ended prompt has left open.
+
+    Their further updates go to the messages that the agent posts between requests.
+    """
 
 
 class PostReplyLate(Fieldless):
-    pass
+    """Post a finished prompt's reply as a separate message, because no turn will collect it."""
 
 
 class RefuseTimer(NamedTuple):
-    """Tell the model and the person why a timer will not fire."""
+    """Tell the model and the person why a timer that the agent has set will not fire."""
 
     because: str
 
@@ -153,24 +193,26 @@ ReplyEffect = (
 
 
 class AskLate(Fieldless):
-    """Post the agent's oldest open request as a question."""
+    """Post the agent's oldest open permission request or form as a question, outside any turn."""
 
 
 class RecordQuestion(Fieldless):
-    pass
+    """Store the agent's open question, so that the next runner can withdraw it after a kill."""
 
 
 class DetachQuestion(Fieldless):
-    """Keep the question open, although its prompt has ended."""
+    """Keep the agent's question to a person open, although its prompt has ended."""
 
 
 class CloseQuestion(NamedTuple):
-    """Tell the asker and the model why the question ends without an answer."""
+    """Tell the person and the model why the agent's question ends without an answer."""
 
     reason: str
 
 
 class DropQuestion(NamedTuple):
+    """Forget the agent's open question to a person, without telling anybody."""
+
     erases_record: bool = False
 
 
@@ -187,84 +229,107 @@ QuestionEffect = (
 # ------------------------------------------------------------ records
 
 
-class ListUpdate(NamedTuple):
-    """Show an update to the prompt's list of calls."""
+class UpdateCallList(NamedTuple):
+    """Pass an update to the prompt's list of tool calls, which an interruption's notice shows.
+
+    Without `is_listed`, the update is only observed, and adds nothing to the list.
+    """
 
     update: dict[str, Any]
     is_listed: bool
 
 
-class StoreList(Fieldless):
-    pass
+class StoreCallList(Fieldless):
+    """Write the prompt's list of tool calls to disk."""
 
 
-class EndList(NamedTuple):
+class EndCallList(NamedTuple):
+    """Close the prompt's list of tool calls, as finished or as interrupted."""
+
     is_finished: bool
 
 
-class EraseList(Fieldless):
-    pass
+class EraseCallList(Fieldless):
+    """Delete the prompt's list of tool calls, also from disk."""
 
 
 class MarkOutlived(NamedTuple):
-    """The call's result is unknown until the work that it has started ends."""
+    """Mark a tool call as having started a command or subagent that still runs.
+
+    Its result is unknown until that ends.
+    """
 
     call: ListedCall
 
 
 class SettleCall(NamedTuple):
+    """Record the result of a tool call whose background command or subagent has now ended."""
+
     call: ListedCall
     result: Result
 
 
 class MarkOtherWork(NamedTuple):
+    """Record whether a background command, subagent or timer runs beside the prompt.
+
+    While one does, a request that a kill interrupts is not retried.
+    """
+
     has_any: bool
 
 
 class StoreWork(NamedTuple):
-    """Record what the next process must know if these items are lost."""
+    """Store which background commands, subagents and timers are running.
+
+    The agent's next process can then be told if they are lost.
+    """
 
     items: Sequence[Item]
 
 
 class StoreUnfinished(NamedTuple):
+    """Store that a turn which the agent began unprompted has failed, so a retry can resume it.
+
+    `task` names the request whose background command or subagent caused that turn.
+    """
+
     task: str
 
 
 class StoreOwnCall(NamedTuple):
-    """Keep for a failed task's retry that the agent has made this call by itself since."""
+    """Store a tool call that the agent made unprompted after a failure, to tell the retry of it."""
 
     facts: dict[str, str]
     has_failed: bool
 
 
 class StoreOwnReply(Fieldless):
-    """Likewise, that the chat has got its text."""
+    """Store that the agent has replied unprompted after a failure, to tell the retry of it."""
 
 
 class NoteEndings(NamedTuple):
-    """Tell the model of this work's end with its next prompt."""
+    """Tell the model with its next prompt that these background commands or subagents ended."""
 
     ended: Sequence[Item]
 
 
 class NoteCommand(NamedTuple):
-    """Remember the command, in case the machine shuts down."""
+    """Remember a command line, to judge later whether the agent may have caused a reboot."""
 
     command: str
 
 
 class MarkWorking(NamedTuple):
-    """Say whether changed files may be this conversation's."""
+    """Record whether the agent is active, so that changed files may count as its doing."""
 
     is_working: bool
 
 
 RecordEffect = (
-    ListUpdate
-    | StoreList
-    | EndList
-    | EraseList
+    UpdateCallList
+    | StoreCallList
+    | EndCallList
+    | EraseCallList
     | MarkOutlived
     | SettleCall
     | MarkOtherWork
@@ -281,45 +346,54 @@ RecordEffect = (
 
 
 class CountReplay(Fieldless):
-    pass
+    """Count an update that only repeats the history of a restored session."""
 
 
 class NameCommand(NamedTuple):
-    """Read a command line. Returns `CommandNamed`."""
+    """Read a process's command line, to describe a running command. Returns `CommandNamed`."""
 
     item: Command
     pid: int
 
 
 class ClaimProcesses(NamedTuple):
-    """Count these earlier processes as the latest request's."""
+    """Count these earlier processes as the latest request's, so that its cancel ends them."""
 
     keys: Set[Key]
 
 
 class ExplainError(NamedTuple):
-    """Word the notice of an own turn that has failed. Returns `FailureExplained`."""
+    """Write the chat's notice for a failed unprompted turn. Returns `FailureExplained`."""
 
     error: str | AgentError
     task: str
 
 
 class CheckReviews(Fieldless):
-    """Returns `ReviewFailed` if the turn's last calls lacked their automatic review."""
+    """Check whether the agent's automatic approval review failed for the last tool calls.
+
+    Returns `ReviewFailed` if they did.
+    """
 
 
 class DiscardReviews(Fieldless):
-    pass
+    """Forget the failures of the agent's automatic approval review, so they cause no notice."""
 
 
 class CheckEndings(NamedTuple):
-    """Read what the session knows. Returns `EndingsChecked`."""
+    """Find out which of these ended background commands the model already knows about.
+
+    Returns `EndingsChecked`.
+    """
 
     ended: Sequence[Item]
 
 
 class StartReport(NamedTuple):
-    """Send the prompt for a report in the background. `ReportEnded` follows."""
+    """Prompt the agent with the news that its background commands have ended.
+
+    This runs in the background, and `ReportEnded` follows.
+    """
 
     turn: Item
     ended: Sequence[Item]
@@ -327,21 +401,27 @@ class StartReport(NamedTuple):
 
 
 class StartStopNote(NamedTuple):
-    """Tell the model in the background that this task was stopped. `StopNoteEnded` follows."""
+    """Prompt the agent with the news that a person has stopped its failed request.
+
+    This runs in the background, and `StopNoteEnded` follows.
+    """
 
     request: PrepareRequest
 
 
 class InterruptTurn(Fieldless):
-    """Send `session/cancel` in the background."""
+    """Interrupt the agent's turn with `session/cancel`, without waiting for that to be sent."""
 
 
 class ExpectCost(Fieldless):
-    pass
+    """Forget that a cost was reported, so that `AwaitCost` waits for the next report."""
 
 
 class KillProgram(Fieldless):
-    """Kill the program behind the adapter, and give up a report that it works on."""
+    """Kill the agent's program, such as `claude`, but not the ACP adapter in front of it.
+
+    A running prompt about ended background commands is given up.
+    """
 
 
 AgentEffect = (
@@ -361,51 +441,65 @@ AgentEffect = (
 
 
 class ClearGoal(NamedTuple):
-    """Returns `GoalCleared` if the agent confirms it."""
+    """Ask the agent to drop its goal, a mode in which it prompts itself until a condition holds.
+
+    Returns `GoalCleared` if the agent confirms it.
+    """
 
     cancels_turn: bool = False
 
 
 class CancelSubagents(NamedTuple):
-    """Cancel their sessions, and wait a moment for their end."""
+    """Cancel the sessions of these subagents, and wait a moment for their end."""
 
-    items: Sequence[Reported]
+    items: Sequence[ReportedItem]
 
 
 class CancelTurn(Fieldless):
-    pass
+    """Send `session/cancel` for a turn that has no request."""
 
 
 class CancelPrompt(NamedTuple):
-    """Cancel the prompt, and end the commands of a `Scope.REQUEST`. Returns `CancelSent`."""
+    """Cancel the running prompt and, if a request is cancelled, end its commands.
+
+    That is the case for `CancelScope.REQUEST`. Returns `CancelSent`.
+    """
 
     cancel: Cancel
 
 
 class AwaitPrompt(Fieldless):
-    pass
+    """Wait a few seconds for the agent's response to a cancelled prompt."""
 
 
 class AwaitCost(Fieldless):
-    pass
+    """Wait a moment for the agent to say what a cancelled prompt has cost.
+
+    Some agents send that only after their response.
+    """
 
 
 class EndRequestCommands(Fieldless):
-    pass
+    """End the commands that the latest request has started."""
 
 
 class EndCommands(NamedTuple):
+    """End the processes of these commands."""
+
     items: Sequence[Command]
 
 
 class KillAllWork(NamedTuple):
-    """End everything, and leave the agent no moment to call its model about that."""
+    """Kill the agent's commands and its program at once.
+
+    The agent gets no moment in which to call its model about the end of those commands.
+    """
 
     has_goal: bool
 
 
 class AwaitClose(Fieldless):
-    pass
+    """Wait until the agent's shutdown is complete."""
 
 
 SlowEffect = (
@@ -425,37 +519,43 @@ SlowEffect = (
 
 
 class AnnounceActivity(Fieldless):
-    pass
+    """Tell whoever watches the conversation that the agent has done something between turns."""
 
 
 class WatchDisk(Fieldless):
-    pass
+    """Have the free disk space watched, because background commands may fill the disk."""
 
 
 class PostPushes(Fieldless):
-    """Give a message to the pushes of work that has ended without one."""
+    """Tell the chat of any git pushes by background commands that ended without a message."""
 
 
 class PostLeftovers(NamedTuple):
-    """Say what outlives a cancel at a question, where no turn has a notice to say it in."""
+    """Tell the chat what still runs after the agent's question was cancelled.
 
-    scope: Scope
+    No turn runs then whose notice could say it.
+    """
+
+    scope: CancelScope
 
 
 class PostCost(Fieldless):
-    pass
+    """Pass on a cost of model calls that no message has reported yet."""
 
 
 class Release(Fieldless):
-    """End the claim of a cancel. `Released` follows."""
+    """Free the conversation for the next request after a cancel. `Released` follows."""
 
 
 class FreeSession(Fieldless):
-    """Let a new process have the session, while this one's commands go on."""
+    """Let a new agent process resume the session, while this process's commands go on."""
 
 
 class BeginClosing(NamedTuple):
-    """Leave the pool, and close the agent in the background. `CloseStarted` follows."""
+    """Take the agent out of the pool of running agents, and shut it down in the background.
+
+    `CloseStarted` follows.
+    """
 
     has_turn: bool
 
@@ -471,5 +571,38 @@ PoolEffect = (
     | BeginClosing
 )
 
-QuickEffect = OutputEffect | ReplyEffect | QuestionEffect | RecordEffect | AgentEffect | PoolEffect
+# ------------------------------------------------------------ spending
+
+
+class ChargeTask(NamedTuple):
+    """Count the agent's model calls for this task from now on."""
+
+    account: str
+
+
+class ReserveCapNotice(NamedTuple):
+    """Store the notice that a task is stopped at its cost cap, in case the runner is killed."""
+
+    account: str
+    items: Sequence[Item]  # its work
+
+
+class PostCapNotice(NamedTuple):
+    """Post that notice, now that the task's work is stopped."""
+
+    account: str
+    items: Sequence[Item]
+
+
+SpendingEffect = ChargeTask | ReserveCapNotice | PostCapNotice
+
+QuickEffect = (
+    OutputEffect
+    | ReplyEffect
+    | QuestionEffect
+    | RecordEffect
+    | AgentEffect
+    | PoolEffect
+    | SpendingEffect
+)
 Effect = Then | SetTimer | ClearTimer | QuickEffect | SlowEffect

@@ -10,7 +10,7 @@ ENDINGS_MAX: Final = 64
 
 
 class Endings:
-    """The items that have ended after their turn, without the agent or the person knowing."""
+    """The background commands and subagents that have ended, unknown to agent and person."""
 
     def __init__(self) -> None:
         self._items: list[Item] = []
@@ -18,16 +18,20 @@ class Endings:
 
     @property
     def items(self) -> list[Item]:
+        """The ended commands and subagents that are worth telling: those that nobody stopped."""
         return [item for item in self._items if not item.is_stopped]
 
     def are_due(self, now_ms: int) -> bool:
+        """Whether it is time to tell of ended commands, as the short wait for more is over."""
         return bool(self.items) and now_ms >= self._latest_ms + GATHER_MS
 
     def add(self, item: Item, now_ms: int) -> None:
-        self._items = [*self.items[1 - ENDINGS_MAX :], item]
+        """Remember an ended command or subagent. Beyond `ENDINGS_MAX`, the oldest is dropped."""
+        self._items = [*self.items, item][-ENDINGS_MAX:]
         self._latest_ms = now_ms
 
-    def take(self, is_meant: Callable[[Item], bool] = lambda _: True) -> list[Item]:
-        taken = [item for item in self.items if is_meant(item)]
+    def take(self, is_selected: Callable[[Item], bool] = lambda _: True) -> list[Item]:
+        """Remove and return the ended commands and subagents that `is_selected` accepts."""
+        taken = [item for item in self.items if is_selected(item)]
         self._items = [item for item in self.items if item not in taken]
         return taken

@@ -17,8 +17,11 @@ from corral.runner.vendors.work_signs import Sign
 Event = tuple[Any, ...]  # any of the events below; `transitions.RULES` lists them
 
 
-class Traits(NamedTuple):
-    """What a running agent does and can do. See `vendors.default.Vendor`."""
+class AgentTraits(NamedTuple):
+    """The behaviours in which agents differ, such as starting turns without a prompt.
+
+    See `vendors.default.Vendor`.
+    """
 
     starts_own_turns: bool = False  # when work that it tracks ends, and it marks their end
     reports_all_calls: bool = False
@@ -29,7 +32,7 @@ class Traits(NamedTuple):
     has_timers: bool = False
 
 
-class Scope(Enum):
+class CancelScope(Enum):
     """What a cancel is aimed at."""
 
     REQUEST = auto()  # the latest request, with its commands
@@ -37,14 +40,14 @@ class Scope(Enum):
 
 
 class Cancel(NamedTuple):
-    """One cancel, as it passes from step to step."""
+    """One cancel in progress, which its events and effects pass from step to step."""
 
-    scope: Scope
+    scope: CancelScope
     expects_cost: bool = False
 
 
 class StopOrder(NamedTuple):
-    """A person's stop of background work."""
+    """A person's order to stop background commands, subagents or timers. `query` says which."""
 
     query: Query
     sender: bytes | None
@@ -55,73 +58,89 @@ class StopOrder(NamedTuple):
 
 
 class AgentStarted(NamedTuple):
-    traits: Traits
+    """The agent's process has started, and has said which agent it is."""
+
+    traits: AgentTraits
 
 
 class WatchStarted(NamedTuple):
-    """The first prompt is near. Later processes may be commands, and later output is no replay."""
+    """The runner has begun to watch the agent, just before the first prompt.
+
+    From now on a new process may be a command, and output is no replay of the session's history.
+    """
 
     sender: bytes | None
-    traits: Traits
+    traits: AgentTraits
 
 
 class RequestAccepted(NamedTuple):
+    """A new request has taken over the conversation."""
+
     sender: bytes | None
     chat: Chat
     continues_previous: bool = False  # with the answers to an async form
 
 
 class ConfirmationAsked(Fieldless):
-    """The prompt is a command that a person must approve first."""
+    """A person was asked to approve the request's slash command before it is sent."""
 
 
 class ConfirmationEnded(Fieldless):
-    pass
+    """The person has approved or denied the request's slash command."""
 
 
 class PromptReady(NamedTuple):
-    """The agent's output, processes and tool calls are this prompt's from now on."""
+    """A request's prompt is about to be sent.
+
+    The agent's output, processes and tool calls belong to this prompt from now on.
+    """
 
     request: PrepareRequest  # without its content
     is_command: bool = False
     has_other_processes: bool = False
     signs: Sequence[Sign] = ()  # of a goal that it sets or clears
+    account: str = ""  # see `Origin.account`
 
 
 class PromptSent(Fieldless):
-    """The prompt, or one of its follow-ups, goes to the agent."""
+    """The request's prompt, or words that a person has added since, go to the agent."""
 
 
 class PromptSteered(Fieldless):
-    pass
+    """A correction was sent into the running prompt, as by `!now`."""
 
 
 class CallDenied(Fieldless):
-    pass
+    """One of the request's tool calls was denied."""
 
 
 class FollowUpQueued(NamedTuple):
-    """The words of a denial or an answer are to be sent next."""
+    """A person has added words when denying a tool call or answering the agent's question.
+
+    They are sent to the agent as its next prompt.
+    """
 
     request: PrepareRequest
     chat: Chat | None = None  # replaces the request's
 
 
 class FollowUpTaken(Fieldless):
-    pass
+    """The words that a person added to a denial or an answer are about to be sent."""
 
 
 class AgentResponded(NamedTuple):
-    """The agent has responded to the prompt or a follow-up, without an error."""
+    """The agent has responded without an error, to the prompt or to a person's added words."""
 
     stop_reason: str
 
 
 class PromptAnswered(Fieldless):
-    """No follow-up is left."""
+    """The agent has responded to the prompt, and to all words that a person added since."""
 
 
 class PromptEnded(NamedTuple):
+    """The request's prompt is over, with a stop reason or an error."""
+
     result: str | AgentError | None  # a stop reason, or None if the runner has given it up
     has_async_forms: bool = False
 
@@ -145,17 +164,24 @@ class UpdateArrived(NamedTuple):
 
 
 class UpdateListed(NamedTuple):
-    """The prompt's list of calls has seen the update."""
+    """A `session/update` was noted in the prompt's list of tool calls, and can now be applied."""
 
     arrived: UpdateArrived
     is_listed: bool
 
 
 class SignsArrived(NamedTuple):
+    """The agent has said that a turn, subagent, timer or the like has started or ended.
+
+    ACP has no message for that, so it comes in one that is specific to the agent's vendor.
+    """
+
     signs: Sequence[Sign]
 
 
 class UsageArrived(NamedTuple):
+    """A `usage_update` has arrived, which can mark the end of a round of the model's output."""
+
     signs: Sequence[Sign] = ()
     ends_own_cycle: bool = False
     has_cost: bool = False
@@ -163,30 +189,34 @@ class UsageArrived(NamedTuple):
 
 
 class PermissionAsked(Fieldless):
-    """A permission request or form waits for an answer."""
+    """The agent has sent a permission request or a form, and waits for the answer."""
 
 
 class AgentExited(Fieldless):
-    pass
+    """The agent's process has exited."""
 
 
 # ------------------------------------------------------------ processes
 
 
 class ClockRead(Fieldless):
-    """Nothing has happened. The state gets a new snapshot, for a query."""
+    """Nothing has happened, but the state needs the current time and facts to answer a query."""
 
 
 class ProcessesScanned(NamedTuple):
+    """The agent's processes were read anew from /proc. The event's `Snapshot` has them."""
+
     grace_s: float = math.inf  # for the agent to react, once no work is left
     adopts: bool = False  # a running prompt's processes become items too
 
 
 class SettleTimerFired(Fieldless):
-    pass
+    """It is time to look again at processes that are about to exit."""
 
 
 class CommandNamed(NamedTuple):
+    """The command line of a command that no tool call has named was read from /proc."""
+
     item: Command
     text: str
 
@@ -195,70 +225,87 @@ class CommandNamed(NamedTuple):
 
 
 class MessageEnded(NamedTuple):
-    """A message of late output is complete, and about to be posted."""
+    """A message that the agent wrote outside any request is complete, and about to be posted."""
 
     has_answer: bool
 
 
 class OutputStored(NamedTuple):
+    """A message that answers no request was stored, and will reach the chat."""
+
     result: RunResult
     is_message: bool  # the agent's text, question or failure, and no note of the runner's
 
 
 class ReviewFailed(NamedTuple):
+    """An unprompted turn has ended, and the automatic approval review of its last calls failed."""
+
     error: AgentError
 
 
 class FailureExplained(NamedTuple):
+    """The text is ready that tells the chat why a turn failed which the agent began unprompted."""
+
     notice: RunResult
 
 
 class EndingsChecked(NamedTuple):
+    """It is now known which ended background commands the model has already heard of."""
+
     unread: Sequence[Item]  # whose result the model lacks
     is_in_terminal: bool = False
 
 
 class ReportReady(NamedTuple):
+    """Earlier output is posted, so the agent can now be told that background commands ended."""
+
     ended: Sequence[Item]
     request: PrepareRequest
 
 
 class ReportEnded(NamedTuple):
+    """The agent has answered the prompt that told it of ended background commands, or failed."""
+
     error: AgentError | None = None
 
 
 class ReportSettled(Fieldless):
-    """The failure of a report, if any, is posted."""
+    """The turn that told the agent of ended background commands can be wound up.
+
+    Its failure, if any, has been posted, so the agent can leave the phase `Reporting`.
+    """
 
 
 class ReportPosted(Fieldless):
-    pass
+    """The chat has been sent the agent's reply to the news that its background commands ended."""
 
 
 class StopNoteEnded(Fieldless):
-    pass
+    """The agent has finished with the prompt that told it that its failed request was stopped."""
 
 
 # ------------------------------------------------------------ between requests
 
 
 class Claimed(NamedTuple):
-    """A turn has the conversation until it is `Released`."""
+    """A turn has taken exclusive use of the conversation, and keeps it until `Released`."""
 
     turn: str = ""
 
 
 class RequestRefused(NamedTuple):
-    """The request must wait for an own turn."""
+    """A request was turned back for now, because the agent is busy with an unprompted turn."""
 
     request: PrepareRequest
 
 
 class TurnEnded(Fieldless):
-    """A turn that has run has its result."""
+    """A request's turn has run, and has its result."""
 
 
 class Released(NamedTuple):
+    """The turn or cancel that has used the conversation has given it up."""
+
     has_process: bool = True
 
 
@@ -267,110 +314,164 @@ class ActivitySeen(Fieldless):
 
 
 class QuestionsAsked(Fieldless):
-    pass
+    """The agent's open permission request or form, if any, is now a question in the chat.
+
+    So the next wait can begin.
+    """
 
 
 class QuestionTimerFired(Fieldless):
-    pass
+    """The agent's question to a person has expired without an answer."""
 
 
 class PollTimerFired(Fieldless):
-    pass
+    """It is time to check on the agent's background commands, subagents and timers."""
 
 
 class WaitResumed(Fieldless):
-    """The conversation was released, or its work was polled."""
+    """The conversation goes back to waiting, after a turn or a check of what still runs."""
 
 
 class IdleTimerFired(Fieldless):
-    pass
+    """The agent has been idle for `idle_timeout_s`."""
 
 
 # ------------------------------------------------------------ a cancel, step by step
 
 
 class QuestionCancelled(Fieldless):
-    """The turn that shows the open question was cancelled."""
+    """A turn was cancelled while it showed the agent's question to a person."""
 
 
 class CancelRequested(NamedTuple):
-    scope: Scope
+    """Somebody or something has asked to cancel the request, or the agent's unprompted turn."""
+
+    scope: CancelScope
 
 
 class CancelSent(NamedTuple):
+    """The agent was told to stop, and the request's commands were signalled."""
+
     cancel: Cancel
     has_ended_commands: bool
 
 
 class CancelAwaited(NamedTuple):
-    """The agent has responded, or its time is up."""
+    """The agent has responded to a cancel, or its time for that is up."""
 
     cancel: Cancel
 
 
 class CancelFinished(NamedTuple):
-    scope: Scope
+    """The agent has stopped in time after a cancel."""
+
+    scope: CancelScope
 
 
 class QuestionCancelFinished(NamedTuple):
-    scope: Scope
+    """The turn whose question was closed without an answer is now fully cancelled."""
+
+    scope: CancelScope
 
 
 class LeftoversFound(NamedTuple):
+    """The processes that outlive a cancel were listed for its notice."""
+
     leftovers: Sequence[Leftover]
 
 
 class GoalCleared(Fieldless):
-    pass
+    """The agent has confirmed that it has dropped its goal, and so stops prompting itself."""
 
 
 # ------------------------------------------------------------ a stop of background work
 
 
 class StopOrdered(NamedTuple):
+    """A person has ordered a stop of background commands, subagents or timers."""
+
     order: StopOrder
 
 
 class KillAnnounced(NamedTuple):
-    """The disk watch is about to kill processes: those of the `items`, or a request's."""
+    """Processes are about to be killed because the disk is filling up.
+
+    They are those of the commands in `items`, or a request's.
+    """
 
     items: Sequence[Item] = ()
 
 
 class ItemsKilled(NamedTuple):
+    """These background commands were killed because the disk was filling up."""
+
     items: Sequence[Item]
 
 
 class ItemsCancelled(NamedTuple):
-    """The goal, subagents and turn among the items were asked to end."""
+    """During a stop, all that runs inside the agent was asked to end, so its commands are next.
+
+    That is its subagents, an unprompted turn, and a goal, with which it keeps prompting itself.
+    """
 
     items: Sequence[Item]
     is_busy: bool  # with a request
 
 
 class ItemsEnded(NamedTuple):
+    """A stop has done all that it can to end these commands, subagents and timers."""
+
     items: Sequence[Item]
+
+
+# ------------------------------------------------------------ cost caps
+
+
+class CapReached(NamedTuple):
+    """A task has reached its cost cap, or its cost can no longer be counted."""
+
+    account: str
+
+
+class CapLifted(NamedTuple):
+    """A capped task may spend again, as after a person's retry."""
+
+    account: str
+
+
+class CapsChecked(Fieldless):
+    """It is time to look for work of capped tasks that nobody has stopped yet."""
+
+
+class TurnCapped(NamedTuple):
+    """A request's turn was cancelled at its task's cost cap, and will end with that notice."""
+
+    account: str
 
 
 # ------------------------------------------------------------ closing
 
 
 class CloseRequested(NamedTuple):
+    """The agent's process is to be shut down."""
+
     reason: str = ""  # for a notice
     is_expected: bool = False  # a person has asked for it, or gets another notice
 
 
 class CloseStarted(Fieldless):
-    pass
+    """The shutdown of the agent's process has begun, in the background."""
 
 
 class PromptAbandoned(NamedTuple):
+    """The agent's shutdown no longer waits for its response to the running prompt."""
+
     has_exited: bool = False
 
 
 class ProcessesClosed(Fieldless):
-    pass
+    """The shutdown has ended all of the agent's processes."""
 
 
 class LastMessagePosted(Fieldless):
-    pass
+    """The last message that a closed agent wrote outside a request is posted."""

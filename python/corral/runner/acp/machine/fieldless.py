@@ -4,4 +4,7 @@ from typing import NamedTuple
 
 
 class Fieldless(NamedTuple):
-    """A named tuple without fields. A subclass takes half the memory of a new `NamedTuple`."""
+    """The base class of the events, effects and phases that carry no data.
+
+    A subclass of this empty named tuple takes half the memory of a new `NamedTuple`.
+    """

@@ -18,18 +18,26 @@ _KILLS: Final = re.compile(
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Origin:
-    """The prompt that has started some work. `request` has its sender and chat, but no content."""
+    """The prompt that started a command, subagent or timer, and so whom that belongs to.
+
+    `request` has the sender and the chat, but no content.
+    """
 
     sender: bytes | None = None
     asked_ms: int = 0
     task: str = ""  # see `Chat.task`
     request: PrepareRequest | None = None
+    account: str = ""  # the name under which its cost is counted, also if it has no `task`
 
     def belongs_to(self, task: str) -> bool:
-        return bool(task) and self.task == task
+        """Whether this prompt is the request named `task`, or a retry. "" matches nothing."""
+        return bool(task) and task in (self.task, self.account)
 
     def shares_task(self, other: "Origin") -> bool:
-        """Whether both are one task. Not every producer names its tasks."""
+        """Whether two prompts are the same, or are attempts at the same named request.
+
+        Not every sender of requests names them.
+        """
         return self is other or self.belongs_to(other.task)
 
 
@@ -52,6 +60,7 @@ class CallUpdate(NamedTuple):
 
     @property
     def is_end(self) -> bool:
+        """Whether the tool call has completed or failed."""
         return self.status in ("completed", "failed")
 
 
@@ -76,20 +85,28 @@ class OpenCall:
 
     @property
     def text(self) -> str:
+        """The call's command line, or else its title."""
         return self.facts.get("command") or self.facts.get("title", "")
 
     @property
     def detaches(self) -> bool:
-        """Whether the command line itself leaves something running, unlike a tool's own daemon."""
+        """Whether the command line itself leaves a process running, as with `&` or `nohup`.
+
+        A daemon that a tool starts for itself does not count.
+        """
         return any(map(_DETACHES.search, self.command_lines))
 
     @property
     def kills(self) -> bool:
+        """Whether the command line signals other processes, as `kill` and `pkill` do."""
         return any(map(_KILLS.search, self.command_lines))
 
 
-class Stop(IntEnum):
-    """How far an item is from being wanted."""
+class StopState(IntEnum):
+    """Whether a command, subagent or timer was stopped, and by whom.
+
+    A higher value overrides a lower one.
+    """
 
     NONE = auto()
     ABANDONED = auto()  # its task was stopped, and has left it running
@@ -100,7 +117,11 @@ class Stop(IntEnum):
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Item:
-    """One piece of work. `text` is one short line without secrets. Times are Unix times."""
+    """One thing that an agent has running: a command, subagent, timer, goal or unprompted turn.
+
+    A goal is a mode in which the agent prompts itself until a condition holds. `text` describes
+    it in one short line without secrets. Times are Unix times.
+    """
 
     kind: WorkKind
     origin: Origin
@@ -108,24 +129,26 @@ class Item:
     started_ms: int = 0
     turn_number: int = 0  # of the turn in which it began
     listed_call: ListedCall | None = None  # that started it, if a prompt made that call
-    stop: Stop = Stop.NONE
+    stop: StopState = StopState.NONE
     is_awaited: bool = False  # the model has asked for it, and nobody has been told of its end
     wakes_agent: bool = False  # the agent tracks it, and starts a turn at its end
 
     @property
     def is_stopped(self) -> bool:
-        return self.stop >= Stop.STOPPED
+        return self.stop >= StopState.STOPPED
 
     @property
     def is_helper(self) -> bool:
+        """Whether the agent's program has started this for itself, without its model."""
         return False
 
-    def raise_stop(self, stop: Stop) -> None:
+    def raise_stop(self, stop: StopState) -> None:
+        """Mark this as stopped in the given way, unless a stronger `StopState` is set."""
         self.stop = max(self.stop, stop)
 
 
-class Source(Enum):
-    """How a command became known."""
+class Discovery(Enum):
+    """How the runner has learned of a command."""
 
     CALL = auto()
     SCAN = auto()  # no call has named it, so its text is a command line from /proc
@@ -134,9 +157,12 @@ class Source(Enum):
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Command(Item):
-    """A tree of processes. It is alive while they exist, whatever the adapter has reported."""
+    """A running command, as a tree of processes.
 
-    source: Source = Source.CALL
+    It is alive while those processes exist, whatever the adapter has reported.
+    """
+
+    source: Discovery = Discovery.CALL
     call: OpenCall | None = None
     call_id: str = ""  # empty once another call has the same id
     exit_status: int | None = None
@@ -148,26 +174,35 @@ class Command(Item):
 
     @property
     def is_helper(self) -> bool:
-        return self.source is Source.HELPER
+        """Whether the agent's program has started this for itself, without its model."""
+        return self.source is Discovery.HELPER
 
     @property
     def is_detached(self) -> bool:
-        """Whether its call's end and exit status are not its own."""
+        """Whether its tool call has put it in the background, as with `&`.
+
+        The call's end and exit status then say nothing about the command.
+        """
         return self.call is not None and self.call.detaches
 
     @property
     def has_lasted(self) -> bool:
+        """Whether it has run long enough to count as a background command."""
         return self.seen_ms >= self.counts_from_ms
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
-class Reported(Item):
-    """A subagent, timer or goal. It lives inside the agent, so only `sign` is known of it."""
+class ReportedItem(Item):
+    """A subagent, a timer, or a goal with which the agent keeps prompting itself.
+
+    It lives inside the agent's program, so the runner knows only what the agent has said about
+    it, which is in `sign`.
+    """
 
     sign: Started
     expires_ms: int = 0  # if set, it is over unless a turn runs by then
 
     @property
     def due_ms(self) -> int:
-        """The time of a timer that fires once, or 0."""
+        """The Unix ms at which this fires if it is a one-off timer, or else 0."""
         return 0 if self.sign.repeats else self.sign.due_ms

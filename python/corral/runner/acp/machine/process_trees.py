@@ -9,7 +9,10 @@ Tree = list[Process]  # one command's processes, oldest first
 
 
 def assign_processes(items: Iterable[Command], commands: Table) -> list[Process]:
-    """Give each item its live processes, and return those that belong to none."""
+    """Give each known command its live processes, and return those that belong to none.
+
+    `commands` is the table of the processes that the agent's commands have now.
+    """
     left = list(commands.values())
     for item in items:
         own = {process.key for process in left if belongs_to(item, process, commands)}
@@ -19,12 +22,16 @@ def assign_processes(items: Iterable[Command], commands: Table) -> list[Process]
 
 
 def belongs_to(item: Command, process: Process, commands: Table) -> bool:
+    """Whether a process or one of its ancestors is this command's, or is in its session."""
     lineage = (process, *list_ancestors(process, commands))
     return any(one.key in item.processes or one.session in item.sessions for one in lineage)
 
 
 def group_trees(processes: Iterable[Process], agent_sessions: Collection[int]) -> list[Tree]:
-    """Return the commands, oldest first. What a shell has left in its session is one command."""
+    """Group processes into commands, oldest first.
+
+    What a shell has left in its session is one command.
+    """
     table = {process.pid: process for process in processes}
     trees: dict[int, Tree] = {}
     for process in sorted(table.values(), key=lambda one: (one.start_ticks, one.pid)):
@@ -35,7 +42,7 @@ def group_trees(processes: Iterable[Process], agent_sessions: Collection[int]) -
 
 
 def is_orphan(tree: Tree, agent_sessions: Collection[int]) -> bool:
-    """Whether the shell that started it has exited, so that no open call can be waiting for it."""
+    """Whether a command's shell has exited, so that no open tool call can be waiting for it."""
     first = tree[0]
     return first.session not in agent_sessions and first.session != first.pid
 

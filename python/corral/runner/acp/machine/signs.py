@@ -4,14 +4,21 @@ from collections.abc import Sequence
 
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine import commands, effects, work
-from corral.runner.acp.machine.items import Command, Item, ListedCall, Origin, Reported, Stop
+from corral.runner.acp.machine.items import (
+    Command,
+    Item,
+    ListedCall,
+    Origin,
+    ReportedItem,
+    StopState,
+)
 from corral.runner.acp.machine.state import (
     Idle,
     OwnTurn,
-    Progress,
     Prompted,
     State,
     Trailing,
+    TurnProgress,
 )
 from corral.runner.vendors.work_signs import GOAL_KEY, Ended, Result, Sign, Started, Turn
 
@@ -23,6 +30,7 @@ _UNKNOWN_GOAL = Started(WorkKind.GOAL, GOAL_KEY)
 
 
 def apply_signs(state: State, signs: Sequence[Sign]) -> None:
+    """Apply the agent's messages that a turn, subagent, timer or the like has started or ended."""
     if not signs or state.closing is not None:
         return
     for sign in signs:
@@ -38,20 +46,24 @@ def apply_signs(state: State, signs: Sequence[Sign]) -> None:
             case Turn.ENDED:
                 _end_turn(state)
             case Turn.WAS_TIMED if not isinstance(state.agent, Prompted):
-                _note_timer(state)
-    work.review(state)
+                _record_fired_timer(state)
+    work.refresh(state)
 
 
 # ------------------------------------------------------------ work
 
 
-def _find_or_add(state: State, sign: Started) -> Reported:
+def _find_or_add(state: State, sign: Started) -> ReportedItem:
+    """Return the subagent, timer or goal that the agent has announced, and track it if new."""
     if item := state.inventory.find_reported(sign.key):
         return item
-    return work.add_item(state, Reported(kind=sign.kind, origin=work.find_origin(state), sign=sign))
+    return work.add_item(
+        state, ReportedItem(kind=sign.kind, origin=work.find_origin(state), sign=sign)
+    )
 
 
 def _add_reported(state: State, sign: Started) -> None:
+    """Track a subagent, timer or self-prompting goal that the agent announces, or update it."""
     item = _find_or_add(state, sign)
     item.sign = sign
     item.text = sign.text or item.text
@@ -65,10 +77,11 @@ def _add_reported(state: State, sign: Started) -> None:
         item.is_awaited = True
         item.wakes_agent = state.traits.starts_own_turns
     if sign.kind is WorkKind.GOAL:
-        item.origin = state.prompter
+        item.origin = state.prompt_origin
 
 
 def _end_reported(state: State, sign: Ended) -> None:
+    """Stop tracking what the agent says has ended, and record its tool call's result."""
     inventory = state.inventory
     listed = inventory.awaited.pop(sign.key, None)
     if item := inventory.find_reported(sign.key):
@@ -87,13 +100,17 @@ def _end_reported(state: State, sign: Ended) -> None:
 
 
 def _settle_call(state: State, sign: Ended, listed: ListedCall) -> None:
+    """Record the result of the tool call that started an ended background command or subagent.
+
+    Nothing is recorded while its processes remain.
+    """
     survivor = next((item for item in state.inventory.items if item.listed_call is listed), None)
     if sign.result is Result.UNKNOWN:  # the agent may yet say that it has stopped it
         commands.await_result(state, sign.key, listed)
     elif survivor is None:
         state.emit(effects.SettleCall(listed, sign.result))
     elif sign.result is Result.STOPPED:
-        survivor.raise_stop(Stop.DISMISSED)
+        survivor.raise_stop(StopState.DISMISSED)
     elif sign.result is Result.FINISHED and isinstance(survivor, Command):
         commands.let_settle(state, survivor)
         survivor.wakes_agent = False
@@ -101,14 +118,17 @@ def _settle_call(state: State, sign: Ended, listed: ListedCall) -> None:
         survivor.counts_from_ms = survivor.settles_ms
 
 
-def _list_due_timers(state: State) -> list[Reported]:
+def _list_due_timers(state: State) -> list[ReportedItem]:
     """Return the timers that fire once and whose time has come, oldest first."""
     due = [item for item in state.inventory.reported if 0 < item.due_ms <= state.now.wall_ms]
     return sorted(due, key=lambda timer: timer.due_ms)
 
 
-def _note_timer(state: State) -> None:
-    """A timer has fired. One that came with a restored session shows only now."""
+def _record_fired_timer(state: State) -> None:
+    """Remove the one-off timer that has just fired.
+
+    If no timer is known, one has come with a restored session, and is added for a while.
+    """
     inventory = state.inventory
     now_ms = state.now.wall_ms
     if due := _list_due_timers(state):
@@ -120,23 +140,29 @@ def _note_timer(state: State) -> None:
 # ------------------------------------------------------------ turns
 
 
-def expect_turn(state: State) -> Progress:
-    """Return the progress of a prompt that is sent now. An open turn takes it up."""
-    return Progress.OPEN if state.is_turn_open else Progress.EXPECTED
+def expect_turn(state: State) -> TurnProgress:
+    """Return the `TurnProgress` with which a prompt that is sent now begins.
+
+    If the agent has a turn open already, that turn takes the prompt up.
+    """
+    return TurnProgress.OPEN if state.is_turn_open else TurnProgress.EXPECTED
 
 
-def leave_prompt(state: State, progress: Progress) -> None:
-    """Enter the phase that follows the response to a prompt."""
-    if progress is Progress.OVERTAKEN:
+def leave_prompt(state: State, progress: TurnProgress) -> None:
+    """Move the agent to the phase that follows its response to a prompt."""
+    if progress is TurnProgress.OVERTAKEN:
         _begin_own_turn(state)  # the trigger stays, since it may be younger than that turn
-    elif progress is Progress.OPEN:
+    elif progress is TurnProgress.OPEN:
         state.agent = Trailing()
     else:
         state.agent = Idle()
 
 
 def await_next_turn(state: State) -> None:
-    """At a turn's end, give a goal or an overdue timer the time to start the next one."""
+    """Wait a moment after a turn if an overdue timer or a goal may start the next one.
+
+    A goal is a mode in which the agent prompts itself until a condition holds.
+    """
     for timer in _list_due_timers(state):
         timer.expires_ms = max(timer.expires_ms, state.now.wall_ms + GOAL_PAUSE_MS)
     goal = state.inventory.find_reported(GOAL_KEY)
@@ -149,6 +175,7 @@ def await_next_turn(state: State) -> None:
 
 
 def _begin_turn(state: State) -> None:
+    """Record that the agent says a turn has started, either for a prompt or unprompted."""
     # Any turn gets a subagent's result.
     state.inventory.endings.take(lambda item: item.kind is WorkKind.SUBAGENT)
     agent = state.agent
@@ -156,17 +183,18 @@ def _begin_turn(state: State) -> None:
         _begin_own_turn(state)
         state.trigger = None
     elif isinstance(agent, Prompted):
-        has_answered = agent.progress is Progress.ENDED
-        agent.progress = Progress.OVERTAKEN if has_answered else Progress.OPEN
+        has_answered = agent.progress is TurnProgress.ENDED
+        agent.progress = TurnProgress.OVERTAKEN if has_answered else TurnProgress.OPEN
 
 
 def _begin_own_turn(state: State) -> None:
+    """Record that the agent has begun a turn unprompted. Cancel it if it only reacts to a stop."""
     causes = _list_causes(state)
     trigger = state.pending_trigger
     state.last_cause = find_cause(state)
     state.unreported_turns += 1
     turn = Item(kind=WorkKind.TURN, origin=state.own_origin)
-    state.agent = OwnTurn(turn, trigger.news if trigger else ())
+    state.agent = OwnTurn(turn, trigger.unread_endings if trigger else ())
     if state.traits.pursues_goals_alone:
         _find_or_add(state, _UNKNOWN_GOAL).expires_ms = 0
     else:
@@ -175,16 +203,20 @@ def _begin_own_turn(state: State) -> None:
     is_unwanted = bool(causes) and all(item.is_stopped for item in causes)
     if is_unwanted or state.forbids_turn:
         cancel_own_turn(state)
+    work.check_caps(state)
 
 
 def find_cause(state: State) -> Origin:
-    """Return whose work has started the own turn that begins now."""
+    """Return the request whose command, subagent or timer most likely caused this new turn.
+
+    The agent has begun that turn without a prompt, and does not say why.
+    """
     causes = _list_causes(state)
     return causes[0].origin if causes else state.cause
 
 
 def _list_causes(state: State) -> Sequence[Item]:
-    """Return the items that can have started a turn now, the likeliest first."""
+    """Return the commands, subagents and timers that can have started a turn, likeliest first."""
     if trigger := state.pending_trigger:
         return [trigger.item]
     if due := _list_due_timers(state):
@@ -193,15 +225,23 @@ def _list_causes(state: State) -> Sequence[Item]:
 
 
 def cancel_own_turn(state: State) -> None:
+    """Cancel the turn that the agent has started by itself, if there is one."""
     if isinstance(state.agent, OwnTurn):
-        state.agent.turn.raise_stop(Stop.STOPPED)
+        state.agent.turn.raise_stop(StopState.STOPPED)
         state.emit(effects.InterruptTurn())
-        work.keep_news(state, state.agent.news)  # of other tasks, which it would have reported on
+        work.take_over_endings(
+            state, state.agent.unread_endings
+        )  # of other tasks, which it would have reported on
 
 
 def _end_turn(state: State) -> None:
+    """Record that the agent says its turn has ended.
+
+    If it began that turn without a prompt, what the turn leaves running is tracked as background
+    commands.
+    """
     if isinstance(state.agent, Prompted):
-        state.agent.progress = Progress.ENDED
+        state.agent.progress = TurnProgress.ENDED
         return
     inventory = state.inventory
     if inventory.running_calls:

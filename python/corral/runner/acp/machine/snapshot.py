@@ -8,7 +8,7 @@ from corral.runner.supervision.process_table import Table
 
 
 class Scan(NamedTuple):
-    """The agent's processes."""
+    """The agent's processes, as one reading of /proc has found them."""
 
     commands: Table | None  # None if /proc could not be read
     agent_sessions: Set[int]
@@ -16,7 +16,7 @@ class Scan(NamedTuple):
 
 
 class Draft(NamedTuple):
-    """The message of late output that is not posted yet."""
+    """The message that the agent is writing outside any request, which is not posted yet."""
 
     is_growing: bool  # the agent has not fallen silent
     has_output: bool  # text or a file
@@ -24,7 +24,7 @@ class Draft(NamedTuple):
 
 
 class OpenQuestion(NamedTuple):
-    """The question that a person has been asked."""
+    """The question of the agent's that waits for a person's answer."""
 
     expires_at_s: float
     is_late: bool = False  # no prompt waits for the answer
@@ -34,7 +34,11 @@ class OpenQuestion(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """The time and the facts that come with an event. `scan` is set if `needs_scan` says so."""
+    """The time and the outside facts that come with an event.
+
+    Rules read these instead of a clock or the system. `scan` is set if `transitions.needs_scan`
+    says so.
+    """
 
     mono_s: float = 0.0
     wall_ms: int = 0
@@ -46,7 +50,9 @@ class Snapshot(NamedTuple):
 
     @property
     def has_died(self) -> bool:
+        """Whether the reading of /proc, if there is one, shows that the agent has died."""
         return self.scan is not None and self.scan.has_died
 
     def find_listed_call(self, call_id: str) -> ListedCall | None:
+        """Return the latest prompt's newest tool call with this id."""
         return next((call for call in reversed(self.listed_calls) if call.id == call_id), None)

@@ -39,7 +39,7 @@ from typing import NamedTuple
 from corral.core.wire.chats import Chat
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine.effects import Effect
-from corral.runner.acp.machine.events import Traits
+from corral.runner.acp.machine.events import AgentTraits
 from corral.runner.acp.machine.fieldless import Fieldless
 from corral.runner.acp.machine.inventory import Inventory
 from corral.runner.acp.machine.items import Item, Origin
@@ -51,7 +51,7 @@ PromptResult = str | AgentError | None  # a stop reason, or None if the runner h
 
 
 class Settings(NamedTuple):
-    """The source's settings that the rules read."""
+    """The configuration that the state machine reads, from the source of the requests."""
 
     late_output: bool
     auto_continue: bool
@@ -63,34 +63,49 @@ class Settings(NamedTuple):
 
 
 class Preparing(NamedTuple):
+    """The phase of a person's or schedule's request before its prompt is sent to the agent."""
+
     follow_up: PrepareRequest | None = None
 
 
 class Confirming(NamedTuple):
+    """The phase of a request whose slash command waits for a person's approval."""
+
     follow_up: PrepareRequest | None = None
 
 
 class Withdrawn(Fieldless):
-    pass
+    """The phase of a request that was cancelled before its prompt was sent."""
 
 
 class Running(NamedTuple):
+    """The phase of a request whose prompt is with the agent, or waits at a question."""
+
     follow_up: PrepareRequest | None = None
 
 
 class Cancelling(Fieldless):
-    pass
+    """The phase of a request that was cancelled, until the agent responds to its prompt."""
 
 
 class Ended(NamedTuple):
+    """The phase of a request whose prompt has ended, with a stop reason or an error."""
+
     result: PromptResult = None
 
 
 class Cancelled(NamedTuple):
+    """The phase of a cancelled request whose prompt has ended."""
+
     result: PromptResult
 
 
 class Uncollected(NamedTuple):
+    """The phase of a finished request whose reply could not be posted.
+
+    Its question was cancelled, so no turn was left to take the reply.
+    """
+
     result: PromptResult
 
 
@@ -105,11 +120,11 @@ class Request:
     phase: OpenPhase | Withdrawn | Cancelling | FinalPhase = field(default_factory=Ended)
     sender: bytes | None = None
     chat: Chat = field(default_factory=Chat)
-    origin: Origin | None = None  # of its work, once a prompt of it was sent
+    origin: Origin | None = None  # that its work gets; None until its prompt is sent
     denied: bool = False  # one of its tool calls was denied
     is_steered: bool = False  # it was sent a correction
     has_delegated: bool = False  # it has started a subagent
-    is_end_reported: bool = False  # by a sign, which can follow its response
+    is_end_reported: bool = False  # a sign has said that its turn is over
 
     @property
     def is_running(self) -> bool:
@@ -118,15 +133,20 @@ class Request:
 
     @property
     def is_cancelled(self) -> bool:
+        """Whether this request was cancelled, at whichever phase."""
         return isinstance(self.phase, Withdrawn | Cancelling | Cancelled | Uncollected)
 
     @property
     def follow_up(self) -> PrepareRequest | None:
-        """The words of a denial or an answer, to be sent next."""
+        """The words that a person added when denying a tool call or answering a question.
+
+        They are sent to the agent next, within this request.
+        """
         return self.phase.follow_up if isinstance(self.phase, OpenPhase) else None
 
     @property
     def result(self) -> PromptResult:
+        """How the request's prompt has ended, or None if it has no result yet."""
         return self.phase.result if isinstance(self.phase, FinalPhase) else None
 
     @property
@@ -136,7 +156,7 @@ class Request:
 
     @property
     def expects_failure(self) -> bool:
-        """Whether the next sign of a failed turn is about this prompt."""
+        """Whether the agent's next report of a failed turn is about this request's prompt."""
         may_have_failed = self.is_running or isinstance(self.result, AgentError)
         return may_have_failed and not self.is_end_reported
 
@@ -144,59 +164,74 @@ class Request:
 # ------------------------------------------------------------ the phases of the agent
 
 
-class Progress(Enum):
-    """What the agent's signs have said about the turn for a prompt."""
+class TurnProgress(Enum):
+    """Whether the agent has said yet that its turn for a prompt has started, or ended.
 
-    EXPECTED = auto()
+    Those messages arrive apart from the prompt's response, before or after it.
+    """
+
+    EXPECTED = auto()  # no sign of its start has arrived
     OPEN = auto()
     ENDED = auto()
     OVERTAKEN = auto()  # a turn of its own has begun, before the prompt's response was read
 
 
 class OwnCycle(Enum):
-    """An agent may finish work of its own before it starts on the prompt."""
+    """Whether text that arrives during a prompt may belong to an unprompted turn instead.
+
+    An agent may finish a round of what it was doing by itself before it starts on the prompt.
+    That round's text is then split from the reply, and posted as a separate message.
+    """
 
     POSSIBLE = auto()
-    ENDED = auto()
+    ENDED = auto()  # the text so far was such a cycle's, if more follows
     IMPOSSIBLE = auto()
 
 
 class Idle(Fieldless):
-    pass
+    """The phase of an agent that runs no turn. Its background commands and timers may go on."""
 
 
 @dataclass(slots=True)
 class Answering:
-    progress: Progress
+    """The phase of an agent that works on the prompt of a request."""
+
+    progress: TurnProgress
     own_cycle: OwnCycle = OwnCycle.IMPOSSIBLE
 
 
 @dataclass(slots=True)
 class Reporting:
-    progress: Progress
+    """The phase of an agent that the runner has prompted because background commands ended."""
+
+    progress: TurnProgress
     turn: Item
 
 
 @dataclass(slots=True)
 class Informing:
-    progress: Progress
+    """The phase of an agent that is being told that a person has stopped its failed request."""
+
+    progress: TurnProgress
 
 
 class Trailing(Fieldless):
-    pass
+    """The phase of an agent that has responded to a prompt, but not yet ended that turn."""
 
 
 class OwnTurn(NamedTuple):
+    """The phase of an agent that has started a turn by itself, without any prompt."""
+
     turn: Item  # not in the inventory if it is for a goal, or was stopped
-    news: Sequence[Item] = ()  # the ended work that has started it
+    unread_endings: Sequence[Item] = ()  # the ended work that has started it
 
 
 class Dead(Fieldless):
-    pass
+    """The phase of an agent that has died during a prompt."""
 
 
 class CommandsOnly(Fieldless):
-    pass
+    """The phase after a stop has killed the agent's program, while its commands go on."""
 
 
 OwnPrompt = Reporting | Informing
@@ -205,6 +240,8 @@ AgentPhase = Idle | Prompted | Trailing | OwnTurn | Dead | CommandsOnly
 
 
 class CloseStep(IntEnum):
+    """How far the shutdown of the agent's process has come. It only moves forward."""
+
     EXITING = auto()  # the agent may end by itself
     STOPPING = auto()  # somebody is told of its end, so its work is killed first
     KILLING = auto()  # that has begun, and its further output is dropped
@@ -212,16 +249,17 @@ class CloseStep(IntEnum):
 
 
 class Closing(NamedTuple):
-    """The end of the agent's process. With a `reason`, the channel gets a notice."""
+    """The shutdown of the agent's process. With a `reason`, the chat gets a notice."""
 
     step: CloseStep
     reason: str = ""
 
 
-class Guard(NamedTuple):
-    """The time after a stop in which the agent may use no tool.
+class ToolBan(NamedTuple):
+    """The period after a stop in which the agent may use no tool without a request.
 
-    It takes a stopped command for a failed one, and might run it again.
+    The agent takes a stopped command for a failed one, and might run it again. `stopped` has the
+    requests whose commands or subagents were stopped.
     """
 
     until_s: float
@@ -229,124 +267,187 @@ class Guard(NamedTuple):
 
 
 class Trigger(NamedTuple):
-    """The end of some work, to which the agent may react with its next own turn."""
+    """The end of a command, subagent or timer, which may make the agent start a turn unprompted.
+
+    The agent does not say why it starts a turn, so the latest trigger counts as the cause.
+    """
 
     item: Item
     until_s: float  # infinite while a turn runs
-    news: Sequence[Item] = ()  # what has ended after the turn that started it
+    unread_endings: Sequence[Item] = ()  # what has ended after the turn that started it
 
 
 @dataclass(slots=True)
 class State:
-    """One conversation. Queries answer for the moment `now`, which is that of the last event."""
+    """Everything that the machine knows of one conversation.
+
+    Its properties answer for the moment `now`, which is that of the last event.
+    """
 
     settings: Settings
-    traits: Traits = field(default_factory=Traits)
+    traits: AgentTraits = field(default_factory=AgentTraits)
     request: Request = field(default_factory=Request)
     agent: AgentPhase = field(default_factory=Idle)
     closing: Closing | None = None
-    guard: Guard | None = None
+    tool_ban: ToolBan | None = None
     inventory: Inventory = field(default_factory=Inventory)
     is_watched: bool = False  # see `WatchStarted`
-    # Whose work it is:
-    prompter: Origin = field(default_factory=Origin)  # of the latest prompt
-    starter: Origin = field(default_factory=Origin)  # of what the agent does between prompts
-    last_cause: Origin | None = None  # of the latest own turn, or of work that has ended since
+
+    # The latest prompt's origin.
+    prompt_origin: Origin = field(default_factory=Origin)
+    # The origin of the prompt that has left the background work. Its sender approves own turns.
+    background_origin: Origin = field(default_factory=Origin)
+    # The origin of the work that has caused the latest own turn, or has ended since.
+    last_cause: Origin | None = None
     trigger: Trigger | None = None
-    # Failures:
-    failure_count: int = 0  # of requests in a row
-    failed: Origin | None = None  # a turn of it has failed, and only commands have followed
-    untold_stop: Origin | None = None  # that task was stopped, and the model does not know
+
+    # How many requests in a row have failed.
+    failure_count: int = 0
+    # The origin of a turn that has failed, as long as only slash commands have followed it.
+    failed_origin: Origin | None = None
+    # The origin of a failed task that was stopped since, until the model is told.
+    unannounced_stop: Origin | None = None
     # The turns that wait for an own turn, each with the notice that it gets if that has failed.
     waiting: dict[str, RunResult | None] = field(default_factory=dict)
-    held_notice: RunResult | None = None  # of an own turn; it follows the running prompt's reply
-    posted_failure: tuple[str, int] | None = None  # kind and reset, if that was the last message
-    # Own turns:
-    unreported_turns: int = 0  # since the producer was last told
-    report_counts: Counter[object] = field(default_factory=Counter)  # by task
-    retired_ms: int = 0  # work that began by then gets a notice, and no report
-    # Monotonic times:
+    # A failed own turn's notice, which must follow the running prompt's reply.
+    held_notice: RunResult | None = None
+    # The kind and reset time of the failure that was the last message, to avoid repeating it.
+    posted_failure: tuple[str, int] | None = None
+
+    # The own turns since the last post, of which the producer has yet to hear.
+    unreported_turns: int = 0
+    # How many reports each task has had.
+    report_counts: Counter[object] = field(default_factory=Counter)
+    # Work that was asked for by this Unix time, as before a `!new`, gets a notice and no report.
+    retired_ms: int = 0
+
+    # The account that is charged for the agent's model calls.
+    payer: str = ""
+    # The accounts that may spend no more, and those among them whose stop has had no notice.
+    capped: set[str] = field(default_factory=set)
+    untold_caps: list[str] = field(default_factory=list)
+
+    # The monotonic times of the last post, the last turn's end, and the last release.
     posted_s: float = 0.0
     turn_ended_s: float = 0.0
     released_s: float | None = None  # None while a turn or a cancel has the conversation
-    # The event that is being applied:
+
+    # The snapshot and the effects of the event that is being applied.
     now: Snapshot = field(default_factory=Snapshot)
     effects: list[Effect] = field(default_factory=list)
 
     def emit(self, *effects: Effect) -> None:
+        """Add effects to those that the current event returns."""
         self.effects += effects
+
+    def is_capped(self, origin: Origin) -> bool:
+        """Whether this request's task has reached its cost cap."""
+        return origin.account in self.capped
+
+    def is_stopped_at_cap(self, origin: Origin) -> bool:
+        """Whether this request's task has reached its cost cap, and its stop has begun."""
+        return self.is_capped(origin) and origin.account not in self.untold_caps
+
+    def take_untold_cap(self, account: str) -> bool:
+        """Return whether this task's stop at its cap lacks a notice. The caller gives it one."""
+        is_untold = account in self.untold_caps
+        if is_untold:
+            self.untold_caps.remove(account)
+        return is_untold
 
     @property
     def is_claimed(self) -> bool:
+        """Whether a turn, a cancel or the shutdown is using the conversation."""
         return self.released_s is None
 
     @property
     def has_late_output(self) -> bool:
-        """Whether what the agent writes or asks between turns is posted."""
+        """Whether the chat gets what the agent writes or asks between turns."""
         if self.closing is not None and self.closing.step is CloseStep.CLOSED:
             return False
         return self.settings.late_output and self.is_watched
 
     @property
     def is_between_prompts(self) -> bool:
-        """Whether the agent's output is late output now."""
+        """Whether no prompt runs, so that the agent's output becomes a message of its own."""
         return self.has_late_output and not self.request.is_running
 
     @property
     def is_turn_open(self) -> bool:
+        """Whether the agent has signalled the start of a turn, and not yet its end."""
         if isinstance(self.agent, Prompted):
-            return self.agent.progress in (Progress.OPEN, Progress.OVERTAKEN)
+            return self.agent.progress in (TurnProgress.OPEN, TurnProgress.OVERTAKEN)
         return isinstance(self.agent, Trailing | OwnTurn)
 
     @property
     def is_model_busy(self) -> bool:
+        """Whether the agent works on a request's prompt, or on any other turn."""
         return isinstance(self.agent, Answering) or self.is_turn_open
 
     @property
     def idle_s(self) -> float:
-        """The time since the last turn."""
+        """The seconds since the last request's turn has ended."""
         return self.now.mono_s - self.turn_ended_s
 
     @property
     def cause(self) -> Origin:
-        """The request whose work has caused the agent's latest own turn, as far as is known."""
-        return self.last_cause or self.failed or self.starter
+        """The request whose command, subagent or timer caused the latest unprompted turn.
+
+        This is a best guess, because the agent does not say.
+        """
+        return self.last_cause or self.failed_origin or self.background_origin
 
     @property
     def pending_trigger(self) -> Trigger | None:
-        """The trigger, if the agent may yet start a turn for it."""
+        """The latest end of a command, subagent or timer, while it may still cause a turn."""
         if self.trigger is None or self.now.mono_s >= self.trigger.until_s:
             return None
         return self.trigger
 
     @property
-    def unread_news(self) -> list[Item]:
-        """The ended work that the agent has tracked, and on which it has yet to report."""
-        news = list(self.agent.news) if isinstance(self.agent, OwnTurn) else []
+    def unread_endings(self) -> list[Item]:
+        """The ended commands and subagents that the agent tracks, and has yet to react to."""
+        unread_endings = list(self.agent.unread_endings) if isinstance(self.agent, OwnTurn) else []
         if trigger := self.pending_trigger:
-            news += trigger.news
-        return news
+            unread_endings += trigger.unread_endings
+        return unread_endings
 
     @property
     def own_origin(self) -> Origin:
-        """Of work that begins between prompts. It belongs to the person who approves it."""
-        return self.cause if self.cause.sender == self.starter.sender else self.starter
+        """The request that gets the commands and subagents which start between prompts.
+
+        They belong to the person who approves their tool calls.
+        """
+        return (
+            self.cause
+            if self.cause.sender == self.background_origin.sender
+            else self.background_origin
+        )
 
     @property
     def awaits_retry(self) -> bool:
-        """Whether a retry may come, which must learn what the agent does by itself until then."""
-        return self.failed is not None and self.settings.auto_continue
+        """Whether the agent's turn has failed, and its request may be retried automatically.
+
+        That retry must learn what the agent has done by itself in the meantime.
+        """
+        return self.failed_origin is not None and self.settings.auto_continue
 
     @property
     def forbids_tools(self) -> bool:
-        return self.guard is not None and self.now.mono_s < self.guard.until_s
+        """Whether a recent stop still bans the agent from using tools without a request."""
+        return self.tool_ban is not None and self.now.mono_s < self.tool_ban.until_s
 
     @property
     def forbids_turn(self) -> bool:
-        """Whether a turn that the agent starts now is its reaction to a stop."""
-        if self.guard is None or not self.forbids_tools:
+        """Whether an unprompted turn now must be cancelled.
+
+        It would only react to a stop, or continue a task that was stopped at its cost cap.
+        """
+        if self.is_stopped_at_cap(self.cause):
+            return True
+        if self.tool_ban is None or not self.forbids_tools:
             return False
-        return any(self.cause.shares_task(origin) for origin in self.guard.stopped)
+        return any(self.cause.shares_task(origin) for origin in self.tool_ban.stopped)
 
     @property
     def is_turn_stopped(self) -> bool:
@@ -361,18 +462,24 @@ class State:
             return True
         if self.forbids_tools or self.is_turn_stopped:
             return True
-        return self.request.follow_up is not None or self.closing is not None
+        if self.request.follow_up is not None:
+            return True
+        return self.closing is not None
 
     @property
     def background(self) -> list[Item]:
-        """The items without those of a running or interrupted prompt, whose notice lists them."""
+        """The commands, subagents and timers that run in the background.
+
+        Those of a running or interrupted prompt are left out, because that prompt's notice lists
+        them.
+        """
         if isinstance(self.agent, Answering | Dead):
-            return [item for item in self.inventory.items if item.origin is not self.prompter]
+            return [item for item in self.inventory.items if item.origin is not self.prompt_origin]
         return self.inventory.items
 
     @property
     def earlier_work(self) -> list[Item]:
-        """What requests before the latest have left."""
+        """The commands, subagents and timers that earlier requests have left running."""
         return [item for item in self.inventory.lasting if item.origin is not self.request.origin]
 
     @property
@@ -382,16 +489,17 @@ class State:
 
     @property
     def may_react(self) -> bool:
+        """Whether a command or subagent runs, or has just ended, so the agent may yet react."""
         return self.now.mono_s < self.inventory.reacts_until_s
 
     @property
     def owes_report(self) -> bool:
-        """Whether the agent has yet to react to the end of its work."""
+        """Whether the agent has yet to react to a command or subagent that it tracks."""
         return self.inventory.owes_report and self.may_react
 
     @property
     def has_background_work(self) -> bool:
-        """Whether the agent writes, or work runs or has just ended, outside a prompt."""
+        """Whether outside a prompt the agent writes, or something runs or has just ended."""
         if not self.has_late_output:
             return False
         if self.now.draft is not None or self.may_react:
@@ -400,7 +508,7 @@ class State:
 
     @property
     def has_work_to_lose(self) -> bool:
-        """Whether a kill would cost work, a report on it, or text that is not posted yet."""
+        """Whether a kill would lose something that runs, the news of its end, or unposted text."""
         if not self.has_background_work:
             return False
         draft = self.now.draft
@@ -410,7 +518,10 @@ class State:
 
     @property
     def has_open_work(self) -> bool:
-        """Like `has_background_work`, without the time to react where no report is owed."""
+        """Whether something runs in the background, or its end is still to be reported.
+
+        Unlike `has_background_work`, this is false during the time to react if no report is owed.
+        """
         if not self.has_background_work:
             return False
         if self.now.draft is not None or self.inventory.unreported:
@@ -419,7 +530,10 @@ class State:
 
     @property
     def may_change_files(self) -> bool:
-        """Like `has_background_work`, without timers and the time to react."""
+        """Whether the agent, or what it runs in the background, may write files between prompts.
+
+        Unlike `has_background_work`, this leaves out timers and the time to react.
+        """
         if not self.has_late_output:
             return False
         if self.now.draft is not None or self.inventory.has_own_calls:
@@ -427,7 +541,10 @@ class State:
         return any(item.kind is not WorkKind.TIMER for item in self.inventory.items)
 
     def would_interrupt(self, *, has_exited: bool) -> bool:
-        """Whether the agent's end loses work. If it has exited, its commands were killed too."""
+        """Whether ending the agent's process cuts something short, so the chat needs a notice.
+
+        If the agent `has_exited` already, its commands were killed too.
+        """
         if not self.has_background_work:
             return False
         if self.has_running_work:

@@ -11,21 +11,32 @@ from corral.runner.acp.machine.state import Idle, Informing, State, Trailing
 
 
 def is_left_open(state: State, order: StopOrder) -> bool:
-    """Whether the model's history ends in an error of the task that is being stopped."""
-    if order.query.action is not Action.STOP_TASK or state.failed is None:
+    """Whether a person's stop ends a failed request that the model would still try to finish.
+
+    That request looks open in the model's history.
+    """
+    if order.query.action is not Action.STOP_TASK or state.failed_origin is None:
         return False
-    return any(one.belongs_to(order.task) for one in (state.failed, state.prompter, state.cause))
+    return any(
+        one.belongs_to(order.task)
+        for one in (state.failed_origin, state.prompt_origin, state.cause)
+    )
 
 
-def note_stop(state: State) -> None:
-    state.untold_stop = state.failed
+def owe_note(state: State) -> None:
+    """Remember that the model must be told that a person has stopped its failed request."""
+    state.unannounced_stop = state.failed_origin
     if state.traits.starts_own_turns:
         signs.cancel_own_turn(state)  # it has taken up that task already
 
 
 def send_note(state: State) -> None:
-    """Send the note if it is owed, work could start a turn, and the agent can take a prompt."""
-    stopped = state.untold_stop
+    """Tell the model that a person has stopped its failed request, if it does not know yet.
+
+    The note is sent only if a command, subagent or timer could start a turn, and once the agent
+    can take a prompt.
+    """
+    stopped = state.unannounced_stop
     if stopped is None or stopped.request is None or not _may_start_turn(state):
         return
     if state.is_claimed or state.now.question is not None:
@@ -33,12 +44,13 @@ def send_note(state: State) -> None:
     # An agent may not end its turn while a subagent runs.
     is_held = isinstance(state.agent, Trailing) and _has_subagent(state)
     if isinstance(state.agent, Idle) or is_held:
-        state.untold_stop = None
+        state.unannounced_stop = None
         state.agent = Informing(signs.expect_turn(state))
         state.emit(effects.StartStopNote(stopped.request))
 
 
 def end_note(state: State, _event: events.StopNoteEnded) -> None:
+    """Record that the agent has responded to the note that its failed request was stopped."""
     if not isinstance(state.agent, Informing):
         return
     signs.leave_prompt(state, state.agent.progress)
@@ -46,7 +58,11 @@ def end_note(state: State, _event: events.StopNoteEnded) -> None:
 
 
 def end_cycle(state: State) -> None:
-    """An adapter may hold the note's response for a subagent, whose report must not be dropped."""
+    """Count the note about a stop as answered when the model pauses, if a subagent runs.
+
+    The note tells the model that its failed request was stopped. An ACP adapter may hold its
+    response back for the subagent, whose output must not be dropped.
+    """
     if isinstance(state.agent, Informing) and _has_subagent(state):
         signs.leave_prompt(state, state.agent.progress)
 
@@ -56,6 +72,7 @@ def _has_subagent(state: State) -> bool:
 
 
 def _may_start_turn(state: State) -> bool:
+    """Whether a running command, subagent or timer could make the agent start a turn by itself."""
     if not state.traits.starts_own_turns:
         return False
     if state.pending_trigger is not None:

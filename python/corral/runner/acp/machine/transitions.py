@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from corral.runner.acp.machine import (
     cancels,
+    caps,
     closing,
     commands,
     events,
@@ -33,10 +34,10 @@ RULES: Final[dict[type, Callable[[State, Any], None]]] = {
     events.CallDenied: prompts.mark_denied,
     events.FollowUpQueued: prompts.queue_follow_up,
     events.FollowUpTaken: prompts.take_follow_up,
-    events.AgentResponded: prompts.note_response,
+    events.AgentResponded: prompts.note_lost_correction,
     events.PromptAnswered: prompts.refuse_goal,
     events.PromptEnded: prompts.end_prompt,
-    events.ErrorReturned: prompts.settle_error,
+    events.ErrorReturned: prompts.close_after_error,
     events.UpdateArrived: updates.route_update,
     events.UpdateListed: updates.apply_update,
     events.SignsArrived: updates.route_signs,
@@ -46,40 +47,44 @@ RULES: Final[dict[type, Callable[[State, Any], None]]] = {
     events.SettleTimerFired: commands.scan_settling,
     events.CommandNamed: commands.name_command,
     events.MessageEnded: own_turns.end_message,
-    events.OutputStored: own_turns.note_output,
+    events.OutputStored: own_turns.record_output,
     events.ReviewFailed: own_turns.report_review_failure,
     events.FailureExplained: own_turns.post_failure,
     events.EndingsChecked: own_turns.report_endings,
     events.ReportReady: own_turns.begin_report,
     events.ReportEnded: own_turns.end_report,
     events.ReportSettled: own_turns.leave_reporting,
-    events.ReportPosted: own_turns.count_report,
+    events.ReportPosted: own_turns.post_report_cost,
     events.StopNoteEnded: stop_notes.end_note,
-    events.RequestRefused: waits.note_refusal,
+    events.RequestRefused: waits.add_waiting_turn,
     events.Claimed: waits.claim,
     events.TurnEnded: waits.end_turn,
     events.Released: waits.release,
-    events.ActivitySeen: waits.note_activity,
-    events.PermissionAsked: waits.note_activity,
+    events.ActivitySeen: waits.resume_waiting,
+    events.PermissionAsked: waits.resume_waiting,
     events.QuestionsAsked: waits.set_timer,
     events.QuestionTimerFired: waits.expire_question,
     events.PollTimerFired: waits.poll_work,
     events.WaitResumed: waits.wait_again,
     events.IdleTimerFired: waits.expire_idle,
-    events.AgentExited: waits.note_exit,
+    events.AgentExited: waits.close_after_exit,
     events.QuestionCancelled: cancels.cancel_question,
     events.CancelRequested: cancels.begin_cancel,
     events.CancelSent: cancels.await_agent,
-    events.CancelAwaited: cancels.check_agent,
+    events.CancelAwaited: cancels.check_agent_stopped,
     events.CancelFinished: cancels.finish_cancel,
     events.QuestionCancelFinished: cancels.finish_question_cancel,
-    events.LeftoversFound: cancels.note_leftovers,
+    events.LeftoversFound: cancels.scan_leftovers,
     events.GoalCleared: cancels.forget_goal,
     events.StopOrdered: stops.apply_order,
     events.KillAnnounced: stops.expect_kill,
     events.ItemsKilled: stops.end_killed,
     events.ItemsCancelled: stops.end_commands,
     events.ItemsEnded: stops.finish_stop,
+    events.CapReached: caps.reach_cap,
+    events.CapLifted: caps.lift_cap,
+    events.CapsChecked: caps.stop_untold,
+    events.TurnCapped: caps.stop_after_turn,
     events.CloseRequested: closing.begin_close,
     events.CloseStarted: closing.cancel_request,
     events.PromptAbandoned: closing.kill_work,
@@ -106,14 +111,17 @@ _ALWAYS_SCANNED: Final = frozenset(
 
 
 def apply_event(state: State, event: events.Event, now: Snapshot) -> list[Effect]:
+    """Run the rule for one event, which changes the state, and return the effects to perform."""
     state.now = now
     state.effects = []
     RULES[type(event)](state, event)
+    if not isinstance(event, events.ClockRead):  # whose effects nobody performs
+        caps.update_payer(state)
     return state.effects
 
 
 def needs_scan(state: State, event: events.Event) -> bool:
-    """Whether the event's snapshot must have the processes. Reading them is slow."""
+    """Whether the rule for this event needs the agent's processes. Reading them is slow."""
     match event:
         case events.UpdateArrived(call=call):
             return call is not None and call.status == "failed"  # the agent may have died
@@ -131,7 +139,7 @@ def needs_scan(state: State, event: events.Event) -> bool:
 
 
 def _may_end_call(state: State, update: CallUpdate | None) -> bool:
-    """Whether a call ends, and a command may have begun or ended with it."""
+    """Whether the update ends a tool call with which a command may have begun or ended."""
     if update is None or not update.is_end:
         return False
     if state.inventory.items or update.facts.get("kind") == "execute":
@@ -141,6 +149,10 @@ def _may_end_call(state: State, update: CallUpdate | None) -> bool:
 
 
 def _may_end_work(state: State, signs: Sequence[Sign]) -> bool:
+    """Whether the agent says that a command, subagent, timer or turn has ended.
+
+    A turn counts only if it may leave commands running.
+    """
     if Turn.ENDED in signs and state.inventory.running_calls:
         return True
     return any(isinstance(sign, Ended) for sign in signs)

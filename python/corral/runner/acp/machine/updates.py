@@ -26,6 +26,10 @@ from corral.runner.vendors.work_signs import Sign, Started, Turn, TurnFailed
 
 
 def route_update(state: State, event: events.UpdateArrived) -> None:
+    """Add the agent's output to the prompt's reply or to a separate message, or drop it.
+
+    A tool call that a stop forbids interrupts the agent's turn instead.
+    """
     if state.request.is_running:
         _add_to_prompt(state, event)
     elif isinstance(state.agent, Informing) and not _is_from_subagent(event):
@@ -38,14 +42,17 @@ def route_update(state: State, event: events.UpdateArrived) -> None:
     elif _listens_between_prompts(state):
         if event.kind == "notice" and state.has_background_work:
             state.emit(effects.AddNotice(event.update))
-        state.emit(effects.ListUpdate(event.update, is_listed=False))
+        state.emit(effects.UpdateCallList(event.update, is_listed=False))
         state.emit(effects.Then(events.UpdateListed(event, is_listed=False)))
     elif event.kind.endswith(("_chunk", "tool_call")):
         state.emit(effects.CountReplay())
 
 
 def _is_call_forbidden(state: State, event: events.UpdateArrived) -> bool:
-    return state.forbids_tools or (state.is_turn_stopped and not _is_from_subagent(event))
+    """Whether a recent stop forbids the tool call that the agent makes in this update."""
+    if state.forbids_tools:
+        return True
+    return state.is_turn_stopped and not _is_from_subagent(event)
 
 
 def _is_from_subagent(event: events.UpdateArrived) -> bool:
@@ -53,6 +60,11 @@ def _is_from_subagent(event: events.UpdateArrived) -> bool:
 
 
 def _listens_between_prompts(state: State) -> bool:
+    """Whether the runner should handle what the agent sends while no prompt runs.
+
+    It does not while a session's history is replayed, after the agent's program was killed, or
+    while the agent merely confirms that it has stopped prompting itself.
+    """
     if not state.is_watched or isinstance(state.agent, CommandsOnly):
         return False
     # Such an agent confirms that its goal is cleared as if in a turn.
@@ -60,6 +72,7 @@ def _listens_between_prompts(state: State) -> bool:
 
 
 def _add_to_prompt(state: State, event: events.UpdateArrived) -> None:
+    """Add an update to the running prompt's reply and to its list of tool calls."""
     agent = state.agent
     # Split only once more text follows: that cycle may have answered the prompt too.
     goes_on = event.kind in ("agent_message_chunk", "tool_call")
@@ -70,12 +83,16 @@ def _add_to_prompt(state: State, event: events.UpdateArrived) -> None:
         state.request.has_delegated = True
     # Agents report a call that they abort as failed or completed, and a lost one as failed.
     is_listed = not (state.is_interrupted or state.now.has_died)
-    state.emit(effects.AddToReply(event.update), effects.ListUpdate(event.update, is_listed))
+    state.emit(effects.AddToReply(event.update), effects.UpdateCallList(event.update, is_listed))
     if event.call is not None or event.signs:
         state.emit(effects.Then(events.UpdateListed(event, is_listed)))
 
 
 def apply_update(state: State, event: events.UpdateListed) -> None:
+    """Update what is known to run from a `session/update`, and pass on its output.
+
+    Output that belongs to no prompt goes into a chat message of its own.
+    """
     arrived = event.arrived
     if arrived.call is not None:
         commands.track_call(state, arrived.call)
@@ -83,29 +100,33 @@ def apply_update(state: State, event: events.UpdateListed) -> None:
     if arrived.call is not None:
         commands.follow_call(state, arrived.call, is_listed=event.is_listed)
     if event.is_listed:
-        state.emit(effects.StoreList())
+        state.emit(effects.StoreCallList())
     is_output = state.is_between_prompts and arrived.is_output
     is_muted = state.closing is not None and state.closing.step is CloseStep.KILLING
     if is_output and not is_muted:
         state.emit(effects.AddToMessage(arrived.update))
     if is_output or arrived.signs:
-        _react(state, arrived.signs)
+        _act_on_signs(state, arrived.signs)
 
 
 def route_signs(state: State, event: events.SignsArrived) -> None:
+    """Apply a message without output, which says that a turn or subagent starts or ends.
+
+    It can also be about a timer, or a goal with which the agent keeps prompting itself.
+    """
     if _listens_between_prompts(state):
         apply_signs(state, event.signs)
-        _react(state, event.signs)
+        _act_on_signs(state, event.signs)
 
 
 def apply_usage(state: State, event: events.UsageArrived) -> None:
-    """Use a `usage_update` to tell the end of the agent's own work from the prompt's."""
+    """Use a `usage_update` to tell the end of an unprompted turn from that of the prompt."""
     apply_signs(state, event.signs)
     if event.has_cost:
         stop_notes.end_cycle(state)
     agent = state.agent
     if event.ends_own_cycle and not state.request.is_running:
-        cancels.lift_guard(state)
+        cancels.lift_tool_ban(state)
         state.emit(effects.EndMessage(), effects.Then(events.ActivitySeen()))
     elif not isinstance(agent, Answering):
         return
@@ -116,8 +137,12 @@ def apply_usage(state: State, event: events.UsageArrived) -> None:
         agent.own_cycle = OwnCycle.IMPOSSIBLE
 
 
-def _react(state: State, signs: Sequence[Sign]) -> None:
-    """Act on signs that the inventory has, and tell the chat what they mean for it."""
+def _act_on_signs(state: State, signs: Sequence[Sign]) -> None:
+    """Tell the chat what follows from the agent's news of its turns and timers.
+
+    That is to refuse a timer, report a failure, or end a message. The list of what runs has been
+    updated already.
+    """
     if isinstance(state.agent, Informing):
         return
     for sign in signs:
@@ -137,10 +162,11 @@ def _react(state: State, signs: Sequence[Sign]) -> None:
         return
     if Turn.ENDED in signs:
         state.emit(effects.CheckReviews())
-    state.emit(effects.UpdateReservation(), effects.Then(events.ActivitySeen()))
+    state.emit(effects.UpdateKillNotice(), effects.Then(events.ActivitySeen()))
 
 
 def _check_timer(state: State, timer: Started) -> None:
+    """Tell the model and the person if a new timer can never fire."""
     limit_s = state.settings.background_timeout_s
     left_s = limit_s if state.request.is_running else limit_s - state.idle_s
     if not state.traits.has_timers:

@@ -14,20 +14,22 @@ EXITED = "the agent stopped"
 
 
 def must_wait(state: State, request: PrepareRequest) -> bool:
-    """Whether a request must wait for the turn that the agent runs without one."""
+    """Whether a new request must wait for a turn that the agent is running without one."""
     order = request.order
     if state.now.question is not None or order.clears:
         return False
     if isinstance(state.agent, Reporting):
         return True
     # The turn may fail, and its retry comes first. With a subagent it may last for hours.
-    is_short = not state.inventory.list_items(WorkKind.SUBAGENT)
-    has_own_turn = bool(state.inventory.list_items(WorkKind.TURN)) and is_short
+    if not state.settings.auto_continue or state.inventory.list_items(WorkKind.SUBAGENT):
+        return False
+    has_own_turn = bool(state.inventory.list_items(WorkKind.TURN))
     is_for_model = bool(order.text or request.attachments)
-    return has_own_turn and is_for_model and state.settings.auto_continue
+    return has_own_turn and is_for_model
 
 
-def note_refusal(state: State, event: events.RequestRefused) -> None:
+def add_waiting_turn(state: State, event: events.RequestRefused) -> None:
+    """Remember a request that waits for an unprompted turn, because it fails if that one fails."""
     if event.request.origin.start_by_ms:  # an automatic retry has its place in the order
         return
     state.waiting.setdefault(event.request.turn, None)
@@ -36,21 +38,27 @@ def note_refusal(state: State, event: events.RequestRefused) -> None:
 
 
 def find_notice(state: State, request: PrepareRequest) -> RunResult | None:
-    """Return the notice for a request that must not run, since the turn before it has failed."""
+    """Return the failure notice for a request that waited for an unprompted turn, if that failed.
+
+    Such a request must not run.
+    """
     notice = state.waiting.get(request.turn)
-    if notice is None or state.failed is None:
+    if notice is None or state.failed_origin is None:
         return None
     has_retry = bool(notice.failure.safe_stop_ms)
-    return notice if has_retry or request.sender == state.failed.sender else None
+    is_same_sender = request.sender == state.failed_origin.sender
+    return notice if has_retry or is_same_sender else None
 
 
 def claim(state: State, event: events.Claimed) -> None:
+    """Give a turn exclusive use of the conversation, and stop waiting."""
     state.waiting.pop(event.turn, None)
     state.released_s = None
     state.emit(effects.ClearTimer(effects.Timer.WAIT))
 
 
 def end_turn(state: State, _event: events.TurnEnded) -> None:
+    """Record the end of a request's turn, and post the notice that was held back for its reply."""
     state.turn_ended_s = state.now.mono_s
     if state.held_notice is not None:
         state.emit(effects.PostNotice(state.held_notice))
@@ -58,6 +66,7 @@ def end_turn(state: State, _event: events.TurnEnded) -> None:
 
 
 def release(state: State, event: events.Released) -> None:
+    """Go back to waiting after a turn or a cancel, or close a conversation that has no process."""
     if state.closing is not None:
         return
     if not event.has_process:
@@ -67,7 +76,8 @@ def release(state: State, event: events.Released) -> None:
     state.emit(effects.Then(events.WaitResumed()))
 
 
-def note_activity(state: State, _event: events.ActivitySeen | events.PermissionAsked) -> None:
+def resume_waiting(state: State, _event: events.ActivitySeen | events.PermissionAsked) -> None:
+    """Start the wait anew after the agent has done or asked something, unless a turn is running."""
     state.emit(effects.AnnounceActivity())
     if state.is_claimed:
         work.mark_working(state)
@@ -76,7 +86,7 @@ def note_activity(state: State, _event: events.ActivitySeen | events.PermissionA
 
 
 def _ask_and_wait(state: State) -> None:
-    """Ask a question that no turn will ask, and then set the timer."""
+    """Post any question of the agent's that no turn will ask, and set the timer between turns."""
     stop_notes.send_note(state)
     if state.now.question is None and state.has_late_output:
         state.emit(effects.AskLate())
@@ -84,6 +94,7 @@ def _ask_and_wait(state: State) -> None:
 
 
 def set_timer(state: State, _event: events.QuestionsAsked) -> None:
+    """Set the timer between turns: for a question's expiry, the next poll, or the idle timeout."""
     if state.is_claimed:
         return
     work.mark_working(state)
@@ -105,16 +116,19 @@ def set_timer(state: State, _event: events.QuestionsAsked) -> None:
 
 
 def _wait(state: State, delay_s: float, event: events.Event) -> None:
+    """Set the timer between turns, so that `event` happens after the delay."""
     state.emit(effects.SetTimer(effects.Timer.WAIT, delay_s, event))
 
 
 def expire_question(state: State, _event: events.QuestionTimerFired) -> None:
+    """Close a question that nobody has answered in time, and cancel what has asked it."""
     state.emit(effects.CloseQuestion(EXPIRED), effects.Then(events.QuestionCancelled()))
 
 
 def poll_work(state: State, _event: events.PollTimerFired) -> None:
+    """Check what runs in the background, and close an agent that is dead or past its time limit."""
     limit_s = state.settings.background_timeout_s
-    own_turns.review_work(state)
+    own_turns.rescan_work(state)
     if state.now.has_died:
         state.emit(effects.Then(events.CloseRequested()))
     elif state.has_background_work and state.idle_s >= limit_s:
@@ -126,19 +140,22 @@ def poll_work(state: State, _event: events.PollTimerFired) -> None:
 
 
 def wait_again(state: State, _event: events.WaitResumed) -> None:
+    """Start the next wait between turns, and end what an earlier stop had to put off."""
+    work.check_caps(state)
     _ask_and_wait(state)
     stops.end_deferred(state)
 
 
 def expire_idle(state: State, _event: events.IdleTimerFired) -> None:
     """End an idle agent, unless it has started a command without saying so."""
-    own_turns.review_work(state)
+    own_turns.rescan_work(state)
     if state.has_background_work:
         _ask_and_wait(state)
     else:
         state.emit(effects.Then(events.CloseRequested()))
 
 
-def note_exit(state: State, _event: events.AgentExited) -> None:
+def close_after_exit(state: State, _event: events.AgentExited) -> None:
+    """Close the conversation after its agent has exited between turns."""
     if not state.is_claimed:  # otherwise the turn reports it
         state.emit(effects.CloseQuestion(EXITED), effects.Then(events.CloseRequested()))

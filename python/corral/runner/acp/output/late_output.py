@@ -11,15 +11,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from corral.core.clock import mono_s, wall_ms
+from corral.core.clock import mono_s
+from corral.core.wire.costs import TaskCost
 from corral.runner.acp.driver import Driver
-from corral.runner.acp.machine import effects, events, own_turns
+from corral.runner.acp.machine import effects, events
 from corral.runner.acp.machine.items import Item
-from corral.runner.acp.machine.snapshot import Draft, Snapshot
-from corral.runner.acp.output.background import Background
+from corral.runner.acp.machine.snapshot import Draft
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.work.descriptions import describe_endings, describe_lost
-from corral.runner.acp.work.request_processes import RequestProcesses
 from corral.runner.protocol.late import RateLimit, Route
 from corral.runner.protocol.messages import Late, PrepareRequest, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan
@@ -27,7 +26,7 @@ from corral.runner.replies.outcome import AgentError, notice, with_attachments
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.storage.spool import Spool
 from corral.runner.vendors.default import Mark
-from corral.runner.vendors.registry import find_vendor, has_mark
+from corral.runner.vendors.registry import has_mark
 
 QUIET_S = 3.0
 LONG_QUIET_S = 15.0  # if the end will be marked, or the text may have stopped inside a secret
@@ -44,8 +43,7 @@ def is_output(update: Mapping[str, Any]) -> bool:
 class LateOutput:
     """The messages that one agent process sends outside its turns.
 
-    While it has work there, the spool has a reserved notice that the work was stopped. Without a
-    `driver` it has a machine of its own, and does nothing until `start` is called.
+    While it has work there, the spool has a reserved notice that the work was stopped.
     """
 
     def __init__(
@@ -53,19 +51,15 @@ class LateOutput:
         plan: AcpPlan,
         spool: Spool,
         new_transcript: Callable[[], Transcript],
-        take_cost_micros: Callable[[], int],
-        driver: Driver | None = None,
+        driver: Driver,
     ) -> None:
-        self._processes = RequestProcesses()  # for a machine of its own
-        self._driver = driver or Driver(
-            replace(plan, late_output=True), self._observe, self.perform
-        )
-        self._take_cost_micros = take_cost_micros
+        self._driver = driver
         self._plan = plan
         self._spool = spool
         self._new_transcript = new_transcript
         self.transcript = new_transcript()
         self.complete_message: Callable[[Transcript], None] = lambda _: None
+        self.add_cost: Callable[[RunResult], RunResult] = lambda result: result
         self._route = Route()
         self._after_turn = ""
         self._after_attempt = 0
@@ -92,38 +86,13 @@ class LateOutput:
         transcript = self.transcript
         return Draft(not self._silent.is_set(), transcript.has_output, transcript.has_answer)
 
-    def start(
-        self, background: Background | None, agent_name: str, request: PrepareRequest
-    ) -> None:
-        """Call it before the first prompt. Earlier output is the replay of a loaded session."""
-        if background is not None:
-            self._processes = background.processes
-        traits = events.Traits(starts_own_turns=find_vendor(agent_name).marks_own_cycles)
-        self._driver.feed(events.WatchStarted(request.sender, traits))
-        self.follow(request)
-
-    def _observe(self, with_scan: bool) -> Snapshot:
-        scan = self._processes.scan(lambda: False) if with_scan else None
-        return Snapshot(mono_s(), wall_ms(), scan, self.describe_draft())
-
     def follow(self, request: PrepareRequest) -> None:
         """Place further output after this turn. It goes to the starter's latest turn."""
-        if request.sender == self._driver.state.starter.sender:
+        if request.sender == self._driver.state.background_origin.sender:
             self._route = _find_route(request)
         self._after_turn = request.turn
         self._after_attempt = request.attempt
         self._driver.feed(events.TurnEnded())
-
-    def end_prompt(self, transcript: Transcript) -> None:
-        """Take over from a prompt that the machine does not know."""
-        self.transcript.adopt_tool_calls(transcript)
-        self._driver.scan(0.0)
-        self.update_reservation()
-
-    def review(self) -> None:
-        """Look for background commands. Call it only between turns."""
-        self._driver.scan(own_turns.REPORT_GRACE_S)
-        self.update_reservation()
 
     def perform(self, effect: effects.QuickEffect) -> None:
         """Perform an effect if it is about late output."""
@@ -138,7 +107,7 @@ class LateOutput:
                 self.end_message()
             case effects.FlushMessage():
                 self.flush()
-            case effects.PostNothing():
+            case effects.PostQuietReply():
                 self.post_nothing()
             case effects.PostNotice(result):
                 self.post(self._spool.new_id(), result)
@@ -147,7 +116,7 @@ class LateOutput:
                 self._post_to(request, self._build_reply(text))
             case effects.RouteOutput(request):
                 self._route = _find_route(request)
-            case effects.UpdateReservation():
+            case effects.UpdateKillNotice():
                 self.update_reservation()
 
     def _drop_echo(self, error: str | AgentError) -> None:
@@ -166,6 +135,21 @@ class LateOutput:
         self._store(self._spool.new_id(), result)
         self._route = route
         self.update_reservation()
+
+    def reserve_for(self, request: PrepareRequest | None, result: RunResult) -> Path:
+        """Store a notice for the request's sender. Only the next runner would send it."""
+        return self._spool.reserve(self._build_event_for(request, result))
+
+    def post_for(
+        self, request: PrepareRequest | None, result: RunResult, reserved: Path | None
+    ) -> None:
+        """Post a notice to the request's sender, in place of the one that was `reserved`."""
+        self._spool.add(self._build_event_for(request, self.add_cost(result)), reserved)
+
+    def post_cost(self, cost: TaskCost, request: PrepareRequest | None) -> None:
+        """Post a task's total alone. It is no message, and no turn of the agent's."""
+        result = replace(self._build_reply(QUIET_REPLY), task_cost=cost, is_cost_report=True)
+        self._spool.add(self._build_event_for(request, result))
 
     def post_stop(self, item: Item, reason: str) -> None:
         """Post the notice that the runner has ended one piece of the work."""
@@ -241,7 +225,7 @@ class LateOutput:
     def _store(self, turn: str, result: RunResult, *, is_message: bool = False) -> None:
         """The last output of the work replaces the reserved notice."""
         state = self._driver.state
-        result = replace(result, cost_micros=self._take_cost_micros())
+        result = self.add_cost(result)
         if result.outcome == RunOutcome.COMPLETED:
             result = replace(result, own_turns=state.unreported_turns)
         self._driver.feed(events.OutputStored(result, is_message))
@@ -294,6 +278,12 @@ class LateOutput:
     def _build_reply(self, text: str) -> RunResult:
         cut = text.encode(errors="replace")[: self._plan.output.reply_max_bytes]
         return RunResult(RunOutcome.COMPLETED, cut.decode(errors="ignore").encode(), "", went=True)
+
+    def _build_event_for(self, request: PrepareRequest | None, result: RunResult) -> Late:
+        event = self._build_event(self._spool.new_id(), result)
+        if request is None:
+            return event
+        return replace(event, sender=request.sender, channel=request.channel, thread=request.thread)
 
     def _build_event(self, turn: str, result: RunResult) -> Late:
         return Late(

@@ -38,7 +38,8 @@ class PushLines:
 
         async def complete() -> None:
             lost = RunResult(RunOutcome.KILLED, b"", "", went=True, failure=state.failure)
-            lost = await self._add_line(session, state.turn, replace(lost, work=state.work))
+            lost = replace(lost, work=state.work, task_cost=state.task_cost)
+            lost = await self._add_line(session, state.turn, lost)
             send(replace(state, failure=lost.failure))
 
         if session := self._work.read_session(state.turn):
@@ -49,7 +50,7 @@ class PushLines:
             send(state)
 
     async def complete_late(self, event: Late) -> Late:
-        if event.result.pull_event:  # Corral's own words
+        if event.result.pull_event or event.result.label_event:  # Corral's own words
             return event
         session = session_id(self._agent, self._source, event.channel or b"")
         return replace(event, result=await self._add_line(session, event.turn, event.result))

@@ -6,7 +6,7 @@ matched by shape, and unknown shapes are ignored.
 
 import base64
 import mimetypes
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -90,12 +90,15 @@ class Transcript:
         self.attachments = ReplyFiles(rules, self._secrets, workspace)
         self.files = self.attachments.files
         self.notices: list[str] = []  # the agent's warnings, as paragraphs that follow its answer
+        self.mark_shown: Callable[[str], bool] = lambda _: True  # see `shown_warnings`
         self.has_answer = False  # the text is more than blanks and the runner's notes
         self.may_be_quiet = False  # its reader takes `QUIET_REPLY` for no reply
         self.todo: Todo | None = None
         self.compaction: dict[str, Any] = {}  # the newest such tool call, with its status
         self.settings_reply = ""  # to the request's leading commands
         self._has_notes = False
+        self._has_quote = False
+        self._warnings: set[str] = set()  # those notices that are neither news nor errors
         self._carried: list[str] = []
         self._added: list[str] = []  # the runner's own paragraphs
         self._endnotes: list[str] = []  # those of them that a reply has after the agent's answer
@@ -117,6 +120,11 @@ class Transcript:
     def has_output(self) -> bool:
         """Whether the agent has given text or a file, also one that cannot be sent."""
         return self.has_answer or self.attachments.has_any
+
+    @property
+    def has_agents_words(self) -> bool:
+        """Whether anything in it may be the agent's. A carried note may quote an earlier reply."""
+        return bool(self.has_output or self.notices or self._has_quote or self._carried)
 
     @property
     def may_end_in_secret(self) -> bool:
@@ -142,9 +150,9 @@ class Transcript:
         end = text.encode(errors="replace")[-PROGRESS_MAX_BYTES:].decode(errors="ignore")
         return end.encode(), " ".join(title.split()).encode(errors="replace")
 
-    def read_end(self, max_bytes: int, start: int = 0) -> str:
+    def read_end(self, max_bytes: int) -> str:
         """Return the end of unfinished text. A code block that is cut is opened again."""
-        text = self._make_readable(self._body.read_written(max_bytes, start))
+        text = self._make_readable(self._body.read_written(max_bytes, start=0))
         return text[-max_bytes:].decode(errors="ignore")
 
     def read_notes(self) -> bytes:
@@ -274,7 +282,9 @@ class Transcript:
         is_silent = not text or (self.may_be_quiet and is_quiet_word(text))
         if self.files or has_remarks or not is_silent:
             for notice in self.notices:
-                self.add_paragraph(notice)
+                is_repeat = notice in self._warnings and not self.mark_shown(notice)
+                if not (is_repeat and self.has_answer):  # it may explain why there is none
+                    self.add_paragraph(notice)
         if self.has_answer:
             for note in self._endnotes:
                 self._body.move_to_end(note)
@@ -320,6 +330,8 @@ class Transcript:
                 notice = _format_notice(update, self._secrets)
                 if notice and notice not in self.notices:
                     self.notices = [*self.notices, notice][-NOTICES_MAX:]
+                if update.get("severity") == "warning":
+                    self._warnings = {*self._warnings, notice}.intersection(self.notices)
             case "plan":
                 redacted = self._secrets.redact_json(as_list(update.get("entries")))
                 entries = [as_object(entry) for entry in redacted]
@@ -384,6 +396,11 @@ class Transcript:
         self.add_paragraph(text)
         self._has_notes = had_notes
         self._body.conclusion_start = len(self.text)
+
+    def add_quote(self, text: str) -> None:
+        """Add what the agent has written for another prompt. It is no answer to this one."""
+        self._has_quote = True
+        self.add_paragraph(text)
 
     def carry_notes(self, notes: list[str]) -> None:
         """Begin with a failed attempt's notes, and do not add the same ones again."""

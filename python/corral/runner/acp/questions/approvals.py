@@ -20,9 +20,7 @@ from corral.runner.replies.markdown import close_fence, format_duration, shorten
 from corral.runner.vendors.default import CommandFacts
 from corral.runner.vendors.registry import VENDORS
 
-SHOWN_MAX_CHARS = tool_calls.SHOWN_MAX_CHARS
 ANSWER_MAX_BYTES = 512
-DIFF_LINE_PAIRS_MAX = tool_calls.DIFF_LINE_PAIRS_MAX
 UNCLEAR = "That was not a plain yes or no."
 ALWAYS_REACH = (
     '"Always" also covers other people\'s requests. The agent may keep it for good, and for all '
@@ -191,11 +189,6 @@ def remove_mentions(text: str, agent: str) -> str:
 def _split_words(answer: bytes, agent: str) -> list[str]:
     text = remove_mentions(answer[:ANSWER_MAX_BYTES].decode(errors="replace"), agent)
     return split_answer(text)[0]
-
-
-def find_option(options: object, kind: str) -> str | None:
-    """Return the id of the first permission option of this kind. Agents order them differently."""
-    return next((option.value for option in list_options(options) if option.kind == kind), None)
 
 
 def format_question(

@@ -14,7 +14,6 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.clock import wall_ms
 from corral.core.wire.decisions import EXPIRED
-from corral.runner.acp.machine import waits
 from corral.runner.protocol.messages import Progress
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel, write_durably
@@ -22,7 +21,6 @@ from corral.runner.storage.spool import Spool
 
 EVICTED = "another conversation needed the agent, and this question had waited longest"
 RESTARTED = "the agent was restarted"
-EXITED = waits.EXITED
 NOTE = (
     "Note from the chat system: your last question or permission request ended without an answer, "
     "because {reason}. The user did not refuse it, even if the tool result says so. It was not "

@@ -11,7 +11,7 @@ from corral.core.chat import commands
 from corral.core.chat.commands import Command
 from corral.core.chat.grammar import Call
 from corral.runner.acp.session.settings import SessionSettings
-from corral.runner.acp.session.usage import format_usage
+from corral.runner.spending.usage import format_usage
 
 
 class Reply(NamedTuple):

@@ -16,7 +16,7 @@ from corral.runner.acp.connection import Connection
 from corral.runner.acp.content import is_slash_command, prompt_blocks
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
-from corral.runner.acp.session import forks, refusals, unfinished_tasks, usage
+from corral.runner.acp.session import forks, refusals, unfinished_tasks
 from corral.runner.acp.session.opening import SessionOpener
 from corral.runner.acp.session.selectors import MODE
 from corral.runner.acp.session.settings import SessionSettings
@@ -27,6 +27,7 @@ from corral.runner.acp.workplace import Workplace
 from corral.runner.projects import workspace
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.outcome import AgentError
+from corral.runner.spending import task_totals, usage
 from corral.runner.storage import records
 from corral.runner.vendors.session_files import SESSION_ID
 
@@ -49,6 +50,8 @@ class Session:
         self.own_servers: list[object] = []  # MCP servers of Corral's, besides that for schedules
         self.commands = SlashCommands()
         self.cost_reported = asyncio.Event()
+        # Gets each increase of the cost that the agent reports. None if the proxy counts instead.
+        self.on_cost: Callable[[float], None] | None = None
         self.replayed = 0  # updates that belonged to no prompt
         self._connection = connection
         self._plan = connection.plan
@@ -74,6 +77,8 @@ class Session:
             transcript.note("The agent could not restore the earlier conversation.")
         if is_new or lost:
             self.settings.record_use(is_used=False)
+        elif file := self._find_file(self.id):
+            self.settings.usage["saved"] = self._connection.vendor.read_saved_cost(file)
         mode = self._plan.mode
         choices = channel.read_record(records.CHOICES)
         if forks.FROM_TERMINAL in choices:
@@ -213,7 +218,13 @@ class Session:
         return stop_reason
 
     def add_usage(self, update: dict[str, Any]) -> None:
-        usage.add_usage(self.settings.usage, update, resets=self._connection.vendor.resets_cost)
+        record = self.settings.usage
+        resets = self._connection.vendor.resets_cost
+        spent = task_totals.add_report(
+            record, update, resets=resets, is_counted=self.on_cost is None
+        )
+        if spent and self.on_cost is not None:
+            self.on_cost(spent)
         if "cost" in update:
             self.cost_reported.set()
 

@@ -9,11 +9,11 @@ from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
 from corral.runner.acp.session.mode_locks import ModeLocks
 from corral.runner.acp.session.selectors import MODE, MODEL, Selectors
-from corral.runner.acp.session.usage import change_payer, take_unreported
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import Choice, escape, find_choice, format_choices
 from corral.runner.replies.outcome import AgentError
+from corral.runner.spending.usage import change_payer, take_unreported
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.vendors import modes
@@ -80,7 +80,7 @@ class SessionSettings:
     def restore_usage(self) -> None:
         """Call it before the session is loaded, when an agent may already report its total."""
         stored = self._channel.read_record(records.USAGE)
-        self.usage = stored | {"restarted": True, "prompted": False}
+        self.usage = stored | {"restarted": True, "prompted": False, "saved": None}
 
     async def restore(self, mode: str | None = None) -> list[str]:
         """Select the operator's mode, and then what senders have chosen. Return any notes."""
@@ -265,11 +265,6 @@ class SessionSettings:
         except AgentError:
             return False
         return True
-
-    async def run_command(self, category: str, argument: str) -> str:
-        """Return the reply of `choose`. Unused; release 0.3 exports it."""
-        _is_set, reply = await self.choose(category, argument)
-        return reply
 
     async def choose(self, category: str, argument: str) -> tuple[bool, str]:
         """Run `!model`, `!effort` or `!mode`. Return whether the value is set, and the reply."""

@@ -23,7 +23,6 @@ from corral.core.wire.schedule_requests import (
 )
 from corral.runner.acp.tools import stdio_server
 
-VERSIONS: Final = stdio_server.VERSIONS
 LAST_ZONE: Final = "Etc/GMT+12"  # without a context, assume the zone where "today" lasts longest
 ID_MAX_CHARS: Final = 100
 ACCEPTED: Final = (

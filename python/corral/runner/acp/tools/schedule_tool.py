@@ -11,7 +11,6 @@ from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
 SERVER_NAME: Final = "corral"
-SPOOL_MAX_BYTES: Final = request_file.SPOOL_MAX_BYTES
 
 
 class ScheduleTool:

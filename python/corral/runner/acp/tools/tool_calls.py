@@ -24,7 +24,6 @@ from corral.runner.vendors.registry import VENDORS
 SHOWN_MAX_CHARS = 4000
 FILE_LIST_MAX_CHARS = 8000
 LINE_SHOWN_MAX_CHARS = 200  # in a diff that is too long to show whole
-DIFF_LINE_PAIRS_MAX = 25_000_000  # unused; earlier releases export it
 SUMMARY_MAX_CHARS = 80
 FIRST_TITLE = "first_title"  # a key that the runner adds: later updates replace a call's title
 

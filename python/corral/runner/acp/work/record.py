@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from corral.core import logs
-from corral.runner.acp.machine.items import Item, Reported
+from corral.runner.acp.machine.items import Item, ReportedItem
 from corral.runner.acp.work.descriptions import describe_lost
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
@@ -49,7 +49,7 @@ class WorkRecord:
         record: records.Work = {}
         if lost := describe_lost(items):
             record["lost"] = lost
-        signs = [item.sign for item in items if isinstance(item, Reported)]
+        signs = [item.sign for item in items if isinstance(item, ReportedItem)]
         if self.are_timers_off or any(sign.is_stored for sign in signs):
             record["timers"] = True
         if record == self._stored:

@@ -1,1 +1,11 @@
-"""The few calls that Corral makes to a forge's API. Start at `forges.open_forge`."""
+"""The few calls that Corral makes to the APIs of GitHub, GitLab and Gitea.
+
+Start at `forges.open_forge`, which returns a `base.Forge` for a route. That class defines the
+calls, and each returns the types of `forge.facts`. `client` sends the requests, and explains their
+failures. It reads `rate_limits` from the headers, and polling gives it a `response_cache`.
+
+    github   with `github_formats` for its JSON, and `github_check_reader`, which uses
+             `github_checks` for workflow runs and `github_rules` for required checks
+    gitlab   with `gitlab_checks` for pipelines, and `gitlab_notes` for comments and reviews
+    gitea    also Forgejo; with `gitea_conflicts` and `gitea_rules`, and it shares `github_formats`
+"""

@@ -1,6 +1,8 @@
 """The interface of a forge. It has no call that merges, approves, closes or comments."""
 
+import contextlib
 from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterator
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any, ClassVar, Final
@@ -8,40 +10,54 @@ from urllib.parse import quote
 
 import aiohttp
 
-from corral.runner.forge.api.client import Client, ForgeError
-from corral.runner.forge.facts import Check, Comment, Issue, Pull
+from corral.runner.forge.api.client import Client, ForgeError, convert_shape_errors
+from corral.runner.forge.facts import (
+    Check,
+    CheckState,
+    Comment,
+    DiscussionPart,
+    Issue,
+    Labelling,
+    Pull,
+)
 from corral.runner.forge.routes import ForgeRoute
 
 DELETED_USER: Final = "a deleted user"
 
 
 class Forge(ABC):
-    """One repository on a forge. Every call can raise `ForgeError`.
+    """The API of one repository, with the same methods for GitHub, GitLab and Gitea.
 
-    The object remembers who may write for as long as it lives, so do not keep it for long.
+    Every call can raise `ForgeError`. The object caches who may write the repository, so do not
+    keep it for long.
     """
 
-    scopes: ClassVar[str]
-    issue_scope: ClassVar[str]
+    scopes: ClassVar[str]  # the permissions that a token needs, as an error's hint words them
+    issue_scope: ClassVar[str]  # likewise, for reading issues
     pulls_path: ClassVar[str] = "/pulls"
     branches_path: ClassVar[str] = "/branches"
     commit_key: ClassVar[str] = "id"
+    has_conditional_requests: ClassVar[bool] = False  # which its rate limit does not count
+    update_throttle_s: ClassVar[int] = 0  # comments move `Pull.updated` at most this often
 
     def __init__(self, http: aiohttp.ClientSession, route: ForgeRoute) -> None:
         self.route = route
         self.client = Client(http, route, self.locate_api(), self.scopes)
         self.caveat = ""  # what `list_checks` could not see
+        self.unread: dict[DiscussionPart, ForgeError] = {}  # what `list_comments` could not read
         self._repository: Any = None
+        self._branches: dict[str, Any] = {}
         self._own_login: str | None = None
         self._writers: dict[str, bool | None] = {}
 
     async def read_repository(self) -> Any:
+        """Return the repository's JSON, which is read once. Raises if the token cannot see it."""
         if self._repository is None:
             self._repository = await self.client.call("GET", "")
         return self._repository
 
     async def read_base(self) -> str:
-        """Return the project's base, or the default branch if the server lacks that."""
+        """Return the base for pull requests: the project's if it exists, or the default branch."""
         base = self.route["base"]
         if base and await self.read_branch(base):
             return base
@@ -50,15 +66,31 @@ class Forge(ABC):
     async def read_branch(self, name: str) -> str | None:
         """Return the branch's commit, or None if the repository has no such branch."""
         branch = await self.client.find(f"{self.branches_path}/{quote(name, safe='')}")
+        self._branches[name] = branch or {}
         if branch is None:
             await self.client.call("GET", "")  # a hidden repository also gives 404
             return None
         return str(branch["commit"][self.commit_key])
 
+    async def read_branch_settings(self, name: str) -> Any:
+        """Return a branch's JSON, or {} if it is missing. An earlier `read_branch` is reused."""
+        if name not in self._branches:
+            await self.read_branch(name)
+        return self._branches[name]
+
     async def find_pull(self, branch: str) -> Pull | None:
         """Return the branch's open pull request, or else its latest. A fork's never counts."""
         pulls = await self.list_pulls(branch)
         return max(pulls, key=lambda pull: (pull.state == "open", pull.number), default=None)
+
+    async def read_pull(self, number: int) -> Pull | None:
+        """Return a pull request with all its fields, or None if there is none of that number."""
+        pull = await self.read_pull_state(number)
+        return await self.add_scheduled_merge(pull) if pull else None
+
+    async def add_scheduled_merge(self, pull: Pull) -> Pull:
+        """Return the pull request with `merges_itself` set, if that needs requests of its own."""
+        return pull
 
     async def check_access(self) -> None:
         """Raise unless the token can open pull requests and read checks. Changes nothing."""
@@ -78,7 +110,10 @@ class Forge(ABC):
         await self._read_issues("/issues", **{self.client.size_key: 1})
 
     async def _read_issues(self, path: str, **query: object) -> Any:
-        """Return None if the path does not exist, or if issues are turned off."""
+        """Return the JSON at a path for issues, or None if it is missing or issues are turned off.
+
+        If the token lacks the permission, the error names it.
+        """
         try:
             return await self.client.find(path, **query)
         except ForgeError as error:
@@ -94,8 +129,17 @@ class Forge(ABC):
         message = f"{token} may not read issues: it needs {self.issue_scope}"
         raise ForgeError(message, HTTPStatus.FORBIDDEN, hint="the operator can add that")
 
+    @contextlib.contextmanager
+    def _reading_part(self, part: DiscussionPart) -> Iterator[None]:
+        """Put the block's error into `unread`, and go on after the block."""
+        try:
+            with convert_shape_errors(self.route):
+                yield
+        except ForgeError as error:
+            self.unread[part] = error
+
     async def read_own_login(self) -> str:
-        """Return the token's account, or nothing if the forge does not say."""
+        """Return the login of the token's account, or "" if the forge does not say."""
         if self._own_login is None:
             self._own_login = await self._request_own_login()
         return self._own_login
@@ -113,61 +157,118 @@ class Forge(ABC):
         """Return the repository's URL in the API."""
 
     @abstractmethod
-    async def _request_own_login(self) -> str: ...
+    async def _request_own_login(self) -> str:
+        """Ask the forge for `read_own_login`, which caches the answer."""
 
     @abstractmethod
-    async def _request_may_write(self, login: str) -> bool | None: ...
+    async def _request_may_write(self, login: str) -> bool | None:
+        """Ask the forge for `may_write`, which caches the answer."""
 
     @abstractmethod
-    async def list_pulls(self, branch: str) -> list[Pull]: ...
+    async def list_pulls(self, branch: str) -> list[Pull]:
+        """Return the open and ended pull requests from this branch, but none from a fork."""
 
     @abstractmethod
-    async def list_open_pulls(self) -> list[Pull]: ...
+    async def list_open_pulls(self) -> list[Pull]:
+        """Return all open pull requests of the repository, without what only `read_pull` adds."""
 
     @abstractmethod
-    async def read_pull(self, number: int) -> Pull | None:
-        """Return None if the repository has no such pull request."""
+    async def read_pull_state(self, number: int) -> Pull | None:
+        """Return what `read_pull` does, but without what `add_scheduled_merge` adds."""
 
     @abstractmethod
     async def create_pull(
         self, branch: str, base: str, title: str, body: str, *, is_draft: bool
-    ) -> Pull: ...
+    ) -> Pull:
+        """Open a pull request from `branch` into `base`, and return it."""
 
     @abstractmethod
     async def update_pull(self, pull: Pull, title: str, body: str | None, base: str) -> Pull:
-        """Keep the body if it is None, and the base if it is empty. A draft stays a draft."""
+        """Change a pull request's title, body and base, and return it.
+
+        A body of None and an empty base are left as they are. A draft stays a draft.
+        """
 
     @abstractmethod
-    async def has_ancestor(self, commit: str, ancestor: str) -> bool | None:
-        """Whether `commit` is or contains `ancestor`; None if the forge does not say."""
+    async def list_checks(self, commit: str, pull: Pull | None) -> list[Check]:
+        """Return the checks that the forge counts for the pull request at this commit.
+
+        Required ones that have not reported are among them. If the token cannot see all checks,
+        this puts a warning into `self.caveat`.
+        """
 
     @abstractmethod
-    async def list_checks(self, commit: str, pull: Pull | None) -> list[Check]: ...
+    async def list_base_checks(self, commit: str, base: str) -> list[Check]:
+        """Return the checks that the push of this commit to a base branch has started."""
+
+    async def read_reason(self, job: str) -> str:
+        """Return why a job without a log has failed, if that needs a request of its own."""
+        return ""
 
     @abstractmethod
-    async def read_log(self, commit: str, job: str) -> str: ...
+    async def read_log(self, commit: str, job: str) -> str:
+        """Return the end of a check's log, or "" if the forge has none. `job` is `Check.job`."""
 
     @abstractmethod
     async def list_comments(self, pull: Pull) -> list[Comment]:
-        """Return the submitted reviews and the comments that the web page shows."""
+        """Return the submitted reviews and the comments that the web page shows.
+
+        A part that cannot be read does not hide the others: it is added to `self.unread`.
+        """
 
     @abstractmethod
     async def read_issue(self, number: int) -> Issue | None:
-        """Return None if there is none, if it is confidential, or if it is a pull request."""
+        """Return an issue, or None if it is missing, confidential or really a pull request."""
 
     @abstractmethod
-    async def list_issue_comments(self, issue: Issue) -> list[Comment]: ...
+    async def list_labelled_issues(self, label: str) -> list[Issue]:
+        """Return the open issues that have this label, except the confidential ones.
+
+        Only `read_issue` is sure to fill in `is_by_bot`.
+        """
+
+    @abstractmethod
+    async def find_labelling(self, number: int, label: str) -> Labelling | None:
+        """Return the latest addition of this label to an issue, or None if none is recorded."""
+
+    @abstractmethod
+    async def list_issue_comments(self, issue: Issue) -> list[Comment]:
+        """Return the issue's comments that the web page shows."""
+
+
+async def list_missing_checks(
+    pull: Pull | None,
+    checks: list[Check],
+    find_missing: Callable[[Pull, list[Check]], Awaitable[list[str]]],
+) -> list[Check]:
+    """Return a check for each required one that has not reported, as `find_missing` names them.
+
+    None is missing while others run or wait, because a job may appear only once those have ended.
+    """
+    is_unfinished = any(one.state in (CheckState.RUNNING, CheckState.WAITING) for one in checks)
+    if pull is None or pull.state != "open" or is_unfinished:
+        return []
+    names = await find_missing(pull, checks)
+    return [Check(name, CheckState.MISSING, "missing") for name in dict.fromkeys(names)]
 
 
 def format_time(time: str) -> str:
+    """Convert an ISO 8601 time to UTC in one fixed format, so that times sort as text."""
     return datetime.fromisoformat(time).astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+def is_about_label(event: Any, label: str) -> bool:
+    """Whether an issue's event names this label. That of a deleted label names none."""
+    return bool(event.get("label")) and event["label"]["name"].casefold() == label.casefold()
+
+
 def format_place(path: str, line: int | None) -> str:
+    """Return where a comment is in the code: `FILE:LINE`, or `FILE` without a line."""
     return f"{path}:{line}" if line else path
 
 
 def sort_comments(comments: list[Comment]) -> list[Comment]:
+    """Return the comments oldest first."""
     return sorted(comments, key=lambda comment: comment.time)
 
 

@@ -1,9 +1,8 @@
-"""Requests to one repository's API, and the causes of their failures."""
+"""Send HTTP requests to a forge's API, and turn failures into errors that name their cause."""
 
 import contextlib
 import json
-import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import urlencode, urljoin
@@ -11,22 +10,31 @@ from urllib.parse import urlencode, urljoin
 import aiohttp
 from yarl import URL
 
+from corral.core.clock import mono_s
 from corral.core.errors import UnavailableError
-from corral.core.failures.waits import parse_date, parse_retry_after
 from corral.core.http.client import find_cause
 from corral.core.http.probe import parse_object
 from corral.core.text import printable
+from corral.runner.forge.api import rate_limits
+from corral.runner.forge.api.rate_limits import RateLimit
+from corral.runner.forge.api.response_cache import JsonResponse, ResponseCache
 from corral.runner.forge.routes import ForgeRoute, hide_token
 
 RESPONSE_MAX_BYTES: Final = 16 * 1024 * 1024
 LOG_END_BYTES: Final = 256 * 1024
 REASON_MAX_CHARS: Final = 400
 PAGES_MAX: Final = 30
+PAGE_ITEMS: Final = 100
 RATE_LIMIT_DEFAULT_S: Final = 60.0
+SHAPE_ERRORS: Final = (LookupError, TypeError, AttributeError, ValueError)
 
 
 class ForgeError(UnavailableError):
-    """A failed call to a forge. `status` is 0 without a response, and 429 for any rate limit."""
+    """A failed call to a forge.
+
+    `status` is the HTTP status, 0 without a response, and 429 for any rate limit. `wait_s` is how
+    long the forge asks to wait before the next request.
+    """
 
     def __init__(self, message: str, status: int = 0, *, hint: str = "", wait_s: float = 0) -> None:
         super().__init__(message, hint=hint)
@@ -35,6 +43,7 @@ class ForgeError(UnavailableError):
 
     @property
     def is_temporary(self) -> bool:
+        """Whether the same call may succeed later: this is an outage or a rate limit."""
         is_outage = not self.status or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
         return is_outage or self.status == HTTPStatus.TOO_MANY_REQUESTS
 
@@ -44,10 +53,29 @@ class ForgeError(UnavailableError):
         return not self.is_temporary and self.status != HTTPStatus.UNAUTHORIZED
 
 
-class Client:
-    """A client of the API at `root`. It never sends the token to a URL from a response.
+def build_limit_error(wait_s: float) -> ForgeError:
+    """Return the error for a rate limit that ends in `wait_s` seconds."""
+    message = f"the forge's rate limit is reached, for {wait_s:.0f} s"
+    return ForgeError(message, HTTPStatus.TOO_MANY_REQUESTS, wait_s=wait_s)
 
-    A path is below `root`, unless it is a whole URL. `requests` counts those that had the token.
+
+@contextlib.contextmanager
+def convert_shape_errors(route: ForgeRoute) -> Iterator[None]:
+    """Raise a `ForgeError` in the place of any of `SHAPE_ERRORS` from the block."""
+    try:
+        yield
+    except SHAPE_ERRORS as error:
+        message = f"{route['url']} does not respond like {route['kind']}"
+        raise ForgeError(message, hint="check the project's forge and forge_url") from error
+
+
+class Client:
+    """An HTTP client for one repository's API, which adds the token and raises `ForgeError`.
+
+    A path is relative to `root`, unless it is a whole URL. The token never goes to a URL from a
+    response. `requests` counts the requests that carried it, and `limits` has the rate limits that
+    the forge has stated. With a `cache`, each GET of JSON is conditional. Once the forge has said
+    to wait, calls fail without a request until that time is over.
     """
 
     def __init__(
@@ -59,13 +87,22 @@ class Client:
         self._scopes = scopes
         self.size_key = "limit" if route["kind"] == "gitea" else "per_page"
         self.requests = 0
+        self.limits: dict[str, RateLimit] = {}
+        self.cache: ResponseCache | None = None
+        self.first_date = ""  # the `Date` header of the first response: the forge's own clock
+        self._paused_until_s = 0.0
+
+    @property
+    def wait_s(self) -> float:
+        """The seconds that are left of a wait that the forge has asked for."""
+        return max(0, self._paused_until_s - mono_s())
 
     async def call(self, method: str, path: str, body: object = None, **query: object) -> Any:
-        async with self._request(method, path, query, body) as response:
-            return await self._read_json(response)
+        """Send one request, with `body` as JSON, and return the parsed response."""
+        return (await self._request_json(method, path, query, body)).body
 
     async def find(self, path: str, **query: object) -> Any:
-        """Return None if the path does not exist."""
+        """GET the JSON at a path, or return None if the path does not exist."""
         try:
             return await self.call("GET", path, **query)
         except ForgeError as error:
@@ -74,7 +111,7 @@ class Client:
             return None
 
     async def read_if_allowed(self, path: str, **query: object) -> Any:
-        """Return None if the path does not exist, or if this token may not read it."""
+        """GET the JSON at a path, or return None if it is missing or the token may not read it."""
         try:
             return await self.call("GET", path, **query)
         except ForgeError as error:
@@ -82,75 +119,135 @@ class Client:
                 raise
             return None
 
-    async def read_pages(self, path: str, key: str = "", **query: object) -> list[Any]:
-        """Return a whole list. `key` names it where each page is an object."""
+    async def read_pages(
+        self, path: str, key: str = "", *, may_be_bare: bool = False, **query: object
+    ) -> list[Any]:
+        """GET all pages of a list, and return its items.
+
+        If each page is an object, `key` names its list. With `may_be_bare`, a page may also be
+        that list itself. More than `PAGES_MAX` pages raise a `ForgeError` with the status 200.
+        """
         items: list[Any] = []
         for page in range(1, PAGES_MAX + 1):
-            paged = {**query, self.size_key: 100, "page": page}
-            async with self._request("GET", path, paged) as response:
-                body = await self._read_json(response)
-            added = body[key] if key else body
+            paged = {**query, self.size_key: PAGE_ITEMS, "page": page}
+            response = await self._request_json("GET", path, paged)
+            is_bare = may_be_bare and isinstance(response.body, list)
+            added = response.body[key] if key and not is_bare else response.body
             items += added or []
-            total = int(response.headers.get("X-Total-Count", 0))  # Gitea may send no link
-            if not added or ("next" not in response.links and len(items) >= total):
+            # Gitea may send no link. And a cached page that is full may since have got a next one.
+            has_more = response.has_next_page or len(items) < response.total_count
+            if self.cache and len(added or ()) >= PAGE_ITEMS:
+                has_more = True
+            if not added or not has_more:
                 return items
         raise ForgeError(f"the forge's list has more than {PAGES_MAX} pages", HTTPStatus.OK)
 
     async def read_log(self, path: str) -> str:
-        """Return a log's end. It may be on a storage server, which gets no token."""
-        async with self._request("GET", path, {}) as response:
+        """Download a job's log, and return its end.
+
+        The forge may redirect to a storage server, which does not get the token.
+        """
+        async with self._request("GET", self._build_url(path, {})) as response:
             if response.status == HTTPStatus.OK:
-                return await _read_end(response)
+                return await _read_tail(response)
             if "Location" not in response.headers:
-                raise self._explain(response, await _read_end(response))
+                raise self._build_error(response, await _read_tail(response))
             url = URL(urljoin(str(response.url), response.headers["Location"]), encoded=True)
         try:
-            async with self._http.get(url, raise_for_status=True) as stored:
-                return await _read_end(stored)
+            async with self._http.get(url) as stored:
+                if stored.status in (HTTPStatus.NOT_FOUND, HTTPStatus.GONE):
+                    return ""  # the job wrote none, or it has expired
+                stored.raise_for_status()
+                return await _read_tail(stored)
         except (aiohttp.ClientError, OSError, ValueError):
             host = printable(url.host or "")
             message = f"could not download the log from {host}"
             hint = f"if a proxy or firewall limits the runner's hosts, allow {host}"
             raise ForgeError(message, hint=hint) from None
 
-    @contextlib.asynccontextmanager
-    async def _request(
-        self, method: str, path: str, query: Mapping[str, object], body: object = None
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
+    def _build_url(self, path: str, query: Mapping[str, object]) -> str:
         if not path.startswith(("http://", "https://")):
             path = self._root + path
-        url = URL(f"{path}?{urlencode(query, doseq=True)}", encoded=True)
+        return f"{path}?{urlencode(query, doseq=True)}"
+
+    async def _request_json(
+        self, method: str, path: str, query: Mapping[str, object], body: object = None
+    ) -> JsonResponse:
+        """Send a request, and return its parsed response, or the cached one if that is current."""
+        url = self._build_url(path, query)
+        cache = self.cache if method == "GET" else None
+        cached = cache.read(url) if cache else None
+        async with self._request(method, url, body, cached.etag if cached else "") as response:
+            has_next_page = "next" in response.links
+            if cached and response.status == HTTPStatus.NOT_MODIFIED:
+                return cached._replace(has_next_page=cached.has_next_page or has_next_page)
+            parsed = JsonResponse(
+                body=await self._read_json(response),
+                etag=response.headers.get("ETag", ""),
+                has_next_page=has_next_page,
+                total_count=int(response.headers.get("X-Total-Count", 0)),
+            )
+        if cache:
+            cache.write(url, parsed)
+        return parsed
+
+    @contextlib.asynccontextmanager
+    async def _request(
+        self, method: str, url: str, body: object = None, etag: str = ""
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Send a request with the token, and yield the response. Redirects are not followed."""
+        if self.wait_s:
+            raise build_limit_error(self.wait_s)
         self.requests += 1
         headers = {"Authorization": f"Bearer {self._route['token']}", "User-Agent": "Corral"}
+        if etag:
+            headers["If-None-Match"] = etag
         try:
             async with self._http.request(
-                method, url, json=body, headers=headers, allow_redirects=False
+                method, URL(url, encoded=True), json=body, headers=headers, allow_redirects=False
             ) as response:
+                self._record_limits(response)
+                self.first_date = self.first_date or response.headers.get("Date", "")
                 yield response
         except (aiohttp.ClientError, OSError, ValueError) as error:
             if cause := find_cause(error):
                 raise ForgeError(cause.text, hint=cause.hint) from None
             raise ForgeError(f"{self._route['url']} gave no usable response") from None
 
+    def _record_limits(self, response: aiohttp.ClientResponse) -> None:
+        """Note the limits and the wait that a response states. A 304 counts against no limit."""
+        for name, limit in rate_limits.parse_rate_limits(response.headers).items():
+            used = self.limits[name].used if name in self.limits else 0
+            if response.status != HTTPStatus.NOT_MODIFIED:
+                used += 1
+            self.limits[name] = limit._replace(used=used)
+        self._pause(rate_limits.read_retry_after_s(response.headers))
+
+    def _pause(self, wait_s: float) -> None:
+        if wait_s > self.wait_s:
+            self._paused_until_s = mono_s() + wait_s
+
     async def _read_json(self, response: aiohttp.ClientResponse) -> Any:
-        text = await _read_end(response, RESPONSE_MAX_BYTES)
+        """Return the response's parsed body. Raises `ForgeError` for a redirect or an error."""
+        text = await _read_whole(response)
         if response.status >= HTTPStatus.MULTIPLE_CHOICES:
-            raise self._explain(response, text)
+            raise self._build_error(response, text)
         return json.loads(text)
 
-    def _explain(self, response: aiohttp.ClientResponse, text: str) -> ForgeError:
+    def _build_error(self, response: aiohttp.ClientResponse, text: str) -> ForgeError:
+        """Return the error for a failed response, with its likely cause and what to do about it."""
         status = response.status
         reason = _read_reason(text)
         reason = hide_token(self._route, printable(reason).encode()).decode()
         said = f"HTTP {status} {reason[:REASON_MAX_CHARS]}".strip()
         token = f"the token in {self._route['variable']}"
-        wait_s = _read_wait(response.headers)
+        wait_s = rate_limits.read_wait_s(response.headers)
         is_forbidden = status == HTTPStatus.FORBIDDEN
-        is_limited = is_forbidden and (wait_s > 0 or "rate limit" in reason.lower())
-        if is_limited or status == HTTPStatus.TOO_MANY_REQUESTS:
+        mentions_limit = wait_s > 0 or "rate limit" in reason.lower()
+        if status == HTTPStatus.TOO_MANY_REQUESTS or (is_forbidden and mentions_limit):
             wait_s = wait_s or RATE_LIMIT_DEFAULT_S
-            message = f"the forge's rate limit is reached, for {wait_s:.0f} s"
-            return ForgeError(message, HTTPStatus.TOO_MANY_REQUESTS, wait_s=wait_s)
+            self._pause(wait_s)
+            return build_limit_error(wait_s)
         if status == HTTPStatus.UNAUTHORIZED:
             message = f"{token} has expired or is invalid: {said}"
             return ForgeError(message, status, hint="the operator must replace it")
@@ -166,25 +263,28 @@ class Client:
         return ForgeError(f"the forge responds with {said}", status, hint=hint, wait_s=wait_s)
 
 
-async def _read_end(response: aiohttp.ClientResponse, max_bytes: int = LOG_END_BYTES) -> str:
+async def _read_whole(response: aiohttp.ClientResponse) -> str:
+    """Return the body as text. Raises `ForgeError` as soon as it is too large."""
+    body = bytearray()
+    async for chunk in response.content.iter_any():
+        body += chunk
+        if len(body) > RESPONSE_MAX_BYTES:
+            limit = f"{RESPONSE_MAX_BYTES // 2**20} MiB"
+            raise ForgeError(f"the forge's response is larger than {limit}", HTTPStatus.OK)
+    return body.decode(errors="replace")
+
+
+async def _read_tail(response: aiohttp.ClientResponse) -> str:
+    """Read the whole body, and return its last `LOG_END_BYTES` as text."""
     end = bytearray()
     async for chunk in response.content.iter_any():
         end += chunk
-        del end[:-max_bytes]
+        del end[:-LOG_END_BYTES]
     return end.decode(errors="replace")
 
 
 def _read_reason(text: str) -> str:
+    """Return the forge's own explanation from the JSON of an error, or ""."""
     fields = parse_object(text.encode())
     keys = ("message", "errors", "error", "error_description")
     return " ".join(str(fields[key]) for key in keys if fields.get(key))
-
-
-def _read_wait(headers: Mapping[str, str]) -> float:
-    date = headers.get("Date", "")
-    wait_s = max(0, parse_retry_after(headers.get("Retry-After", ""), date))
-    for prefix in ("X-RateLimit", "RateLimit"):
-        reset = headers.get(f"{prefix}-Reset", "")
-        if headers.get(f"{prefix}-Remaining") == "0" and reset.isdecimal():
-            wait_s = max(wait_s, 1, int(reset) - (parse_date(date) or time.time()))
-    return wait_s

@@ -1,4 +1,4 @@
-"""Gitea and Forgejo."""
+"""The `Forge` for Gitea and Forgejo."""
 
 import re
 from http import HTTPStatus
@@ -7,18 +7,37 @@ from urllib.parse import quote
 
 import aiohttp
 
-from corral.runner.forge.api import gitea_conflicts, github_formats
-from corral.runner.forge.api.base import Forge, format_place, keep_latest, sort_comments
+from corral.runner.forge.api import gitea_conflicts, gitea_rules, github_formats
+from corral.runner.forge.api.base import (
+    Forge,
+    format_place,
+    keep_latest,
+    list_missing_checks,
+    sort_comments,
+)
 from corral.runner.forge.api.client import PAGES_MAX, ForgeError
 from corral.runner.forge.api.github_formats import parse_comment, parse_login
-from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Pull, Verdict
+from corral.runner.forge.facts import (
+    Check,
+    CheckState,
+    Comment,
+    DiscussionPart,
+    Issue,
+    Labelling,
+    Pull,
+    ReviewVerdict,
+)
 from corral.runner.forge.routes import ForgeRoute
 
 JOB_SEARCH_MAX: Final = 20
 _WRITING: Final = ("write", "admin", "owner")
-_VERDICTS: Final = {"APPROVED": Verdict.APPROVED, "REQUEST_CHANGES": Verdict.CHANGES_REQUESTED}
-_JOB_PAGE: Final = re.compile(r"(/actions/runs/\d+)/jobs/\d+$")
-_EVENT: Final = re.compile(r" \(\w+\)$")
+_VERDICTS: Final = {
+    "APPROVED": ReviewVerdict.APPROVED,
+    "REQUEST_CHANGES": ReviewVerdict.CHANGES_REQUESTED,
+}
+_JOB_PAGE: Final = re.compile(r"(/actions/runs/\d+)/jobs/(\d+)$")
+_TRIGGER_SUFFIX: Final = re.compile(r" \(\w+\)$")
+_PULL_SUFFIX: Final = re.compile(r" \(pull_request\w*\)$")
 _CANCELLED: Final = re.compile(r"Has been cancell?ed|Cancell?ed")
 
 
@@ -41,16 +60,21 @@ class Gitea(Forge):
         await self.client.find("/issues/comments", limit=1, page=1)
 
     async def _request_own_login(self) -> str:
-        """`/user` needs another scope. A list of users has private fields only for oneself."""
+        """Ask for the token's login, or find it among the assignees if `/user` is forbidden.
+
+        `/user` needs another scope. In a list of users, only one's own entry has private fields
+        such as `active`.
+        """
         if user := await self.client.read_if_allowed(f"{self.route['url']}/api/v1/user"):
             return parse_login(user)
         own = [user for user in await self._list_assignees() if user.get("active")]
         return parse_login(own[0]) if len(own) == 1 else ""
 
     async def _request_may_write(self, login: str) -> bool | None:
-        """Only an administrator may ask directly.
+        """Ask whether an account may write, or infer it from the repository's assignees and teams.
 
-        The assignees are the writers, and the members of the repository's teams.
+        Only an administrator may ask directly. The assignees are the writers and the members of the
+        repository's teams, so an assignee is a writer if all of those teams may write.
         """
         assignees = {user["login"].lower() for user in await self._list_assignees()}
         if assignees and login.lower() not in assignees:
@@ -70,12 +94,17 @@ class Gitea(Forge):
         return True if all(map(_may_team_write, teams)) else None
 
     async def _list_assignees(self) -> list[Any]:
+        """Return the users who can be assigned in the repository, which are requested once."""
         if self._assignees is None:
             self._assignees = await self.client.read_if_allowed("/assignees") or []
         return self._assignees
 
     async def list_pulls(self, branch: str) -> list[Pull]:
-        """No list can be filtered by branch, and the direct look-up finds only the first."""
+        """Return the branch's pull requests, from a direct look-up and if necessary from lists.
+
+        Gitea cannot filter a list by branch, and the look-up finds only the branch's first one. Of
+        the ended ones, only the recently updated are searched.
+        """
         base = quote(await self.read_base(), safe="")
         first = await self.client.find(f"/pulls/{base}/{quote(branch)}")
         items = [first] if first else []
@@ -95,14 +124,18 @@ class Gitea(Forge):
         return await self._restore_head(pull)
 
     async def _restore_head(self, pull: Pull) -> Pull:
-        """The reported head follows the branch even after a merge. The ref does not."""
+        """Return an ended pull request with `head` set to the last commit that it really had.
+
+        The head that Gitea reports follows the branch even after a merge, but `refs/pull/N/head`
+        does not.
+        """
         refs = await self.client.find(f"/git/refs/pull/{pull.number}/head")
         if not refs:
             return pull
         ref = refs[0] if isinstance(refs, list) else refs
         return pull._replace(head=ref["object"]["sha"])
 
-    async def read_pull(self, number: int) -> Pull | None:
+    async def read_pull_state(self, number: int) -> Pull | None:
         item = await self.client.find(f"/pulls/{number}")
         if item is None:
             await self.read_repository()  # a hidden repository also gives 404
@@ -115,14 +148,17 @@ class Gitea(Forge):
             event = await self._find_last_event(number, "close")
             closer = (event.get("user") or {}).get("login", "")
             return await self._restore_head(pull._replace(ended_by=closer))
+        return pull._replace(has_conflict=await self._find_conflict(item))
+
+    async def add_scheduled_merge(self, pull: Pull) -> Pull:
+        if pull.state != "open":
+            return pull
         scheduled = "pull_scheduled_merge"
-        event = await self._find_last_event(number, scheduled, "pull_cancel_scheduled_merge")
-        has_conflict = await self._find_conflict(item)
-        return pull._replace(
-            has_conflict=has_conflict, merges_itself=event.get("type") == scheduled
-        )
+        event = await self._find_last_event(pull.number, scheduled, "pull_cancel_scheduled_merge")
+        return pull._replace(merges_itself=event.get("type") == scheduled)
 
     async def _find_conflict(self, item: Any) -> bool | None:
+        """Whether an open pull request conflicts with its base; None if that is not proved."""
         if item["mergeable"]:
             return False
         commits = (item["head"]["sha"], item["base"]["sha"], item["merge_base"])
@@ -133,7 +169,16 @@ class Gitea(Forge):
         return self._conflicts[commits]
 
     async def _find_last_event(self, number: int, *types: str) -> Any:
-        """The timeline has no total. Page 0 is all of it, or the first page in some versions."""
+        """Return the newest event of these types in a pull request's timeline, or {}."""
+        events = await self._list_events(number, *types)
+        return max(events, key=lambda event: event["id"], default={})
+
+    async def _list_events(self, number: int, *types: str) -> list[Any]:
+        """Return the events of these types in the timeline of a pull request or issue.
+
+        The timeline has no total, so pages are read until one adds nothing. Page 0 is all of it, or
+        the first page in some versions.
+        """
         events: dict[int, Any] = {}
         for page in (0, *range(2, PAGES_MAX)):
             items = await self.client.read_if_allowed(f"/issues/{number}/timeline", page=page)
@@ -141,8 +186,7 @@ class Gitea(Forge):
             if not added:
                 break
             events |= added
-        matching = [event for event in events.values() if event["type"] in types]
-        return max(matching, key=lambda event: event["id"], default={})
+        return [event for event in events.values() if event["type"] in types]
 
     async def create_pull(
         self, branch: str, base: str, title: str, body: str, *, is_draft: bool
@@ -160,40 +204,66 @@ class Gitea(Forge):
             fields["base"] = base
         return _parse_pull(await self.client.call("PATCH", f"/pulls/{pull.number}", fields))
 
-    async def has_ancestor(self, commit: str, ancestor: str) -> bool | None:
-        if commit == ancestor:
-            return True
-        lost = await gitea_conflicts.list_commits(self.client, commit, ancestor, with_files=False)
-        return None if lost is None else not lost
-
     async def list_checks(self, commit: str, pull: Pull | None) -> list[Check]:
         items = await self.client.read_pages(f"/commits/{commit}/statuses", sort="highestindex")
         checks = [_parse_status(item) for item in keep_latest(items, "context")]
         is_fork = pull is not None and pull.is_fork
-        return [_relate_job(check, checks, is_fork=is_fork) for check in checks]
+        checks = [_correct_job_state(check, checks, is_fork=is_fork) for check in checks]
+        return checks + await list_missing_checks(pull, checks, self._find_missing)
+
+    async def _find_missing(self, pull: Pull, checks: list[Check]) -> list[str]:
+        """Return the patterns of the base's protection that match none of the checks."""
+        branch = await self.read_branch_settings(pull.base)
+        return gitea_rules.find_missing(branch, [check.name for check in checks])
+
+    async def list_base_checks(self, commit: str, base: str) -> list[Check]:
+        checks = await self.list_checks(commit, None)
+        return [check for check in checks if not _PULL_SUFFIX.search(check.name)]
 
     async def read_log(self, commit: str, job: str) -> str:
-        """A status names its job only by its page. Gitea has these calls since 1.25."""
+        """Return the end of a job's log, or "" if the job is not found.
+
+        `job` is the URL of its web page, which is all that a status has, so the commit's runs are
+        searched for it. Gitea has these calls since 1.25, and Forgejo since 16.
+        """
         page = _JOB_PAGE.search(job)
         if page is None:
             return ""
         try:
+            job_id = await self._find_job_id(commit, page[1], int(page[2]))
+        except ForgeError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            return ""  # an older version
+        return await self.client.read_log(f"/actions/jobs/{job_id}/logs") if job_id else ""
+
+    async def _find_job_id(self, commit: str, run_page: str, number: int) -> int | None:
+        """Return the API's id of the job whose web page is `RUN_PAGE/jobs/NUMBER`, or None.
+
+        Gitea's jobs name their pages. Forgejo's are a bare list, and `number` is a position in it.
+        """
+        try:
             runs = await self.client.read_pages("/actions/runs", "workflow_runs", head_sha=commit)
-            run_ids = [run["id"] for run in runs]
+            run_ids = [run["id"] for run in runs if run["html_url"].endswith(run_page)]
         except ForgeError as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise
-            run_ids = [await self._find_run_id(page[1])]
+            run_ids = [await self._find_run_id(run_page)]
         for run_id in run_ids:
-            for item in await self.client.read_pages(f"/actions/runs/{run_id}/jobs", "jobs"):
-                if item["html_url"].endswith(page[0]):
-                    return await self.client.read_log(f"/actions/jobs/{item['id']}/logs")
-        return ""
+            path = f"/actions/runs/{run_id}/jobs"
+            jobs = await self.client.read_pages(path, "jobs", may_be_bare=True)
+            for position, item in enumerate(jobs):
+                url = item.get("html_url") or f"{run_page}/jobs/{position}"
+                if url.partition("/attempt/")[0].endswith(f"{run_page}/jobs/{number}"):
+                    return int(item["id"])
+        return None
 
     async def _find_run_id(self, run_page: str) -> int:
-        """Gitea 1.25 lists runs only for the owner, and nothing else has a run's id.
+        """Find the API's id of the workflow run with this web page, without listing the runs.
 
-        A collaborator may list tasks and read jobs, which the server numbers almost in step.
+        Gitea 1.25 lists runs only for the owner, and nothing else has a run's id. A collaborator
+        may list tasks and read jobs, which the server numbers almost in step. So the jobs near the
+        run's first task are tried.
         """
         listed = await self.client.call("GET", "/actions/tasks", limit=50, page=1)
         tasks = [task["id"] for task in listed["workflow_runs"] if task["url"].endswith(run_page)]
@@ -213,22 +283,32 @@ class Gitea(Forge):
         raise ForgeError(message, HTTPStatus.FORBIDDEN, hint="Gitea 1.26 lists them for others")
 
     async def list_comments(self, pull: Pull) -> list[Comment]:
-        comments = await self._list_plain_comments(pull.number)
-        path = f"/pulls/{pull.number}/reviews"
+        comments = []
+        with self._reading_part(DiscussionPart.COMMENTS):
+            comments += await self._list_plain_comments(pull.number)
+        with self._reading_part(DiscussionPart.REVIEWS):
+            comments += await self._list_reviews(pull.number)
+        return sort_comments(comments)
+
+    async def _list_reviews(self, number: int) -> list[Comment]:
+        """Return the submitted reviews, and their comments on the code."""
+        comments = []
+        path = f"/pulls/{number}/reviews"
         for item in await self.client.read_pages(path):
             if item["state"] in ("PENDING", "REQUEST_REVIEW"):
                 continue
-            verdict = _VERDICTS.get(item["state"], Verdict.COMMENTED)
+            verdict = _VERDICTS.get(item["state"], ReviewVerdict.COMMENTED)
             if item["dismissed"]:
-                verdict = Verdict.DISMISSED
+                verdict = ReviewVerdict.DISMISSED
             review = parse_comment(item, "review")._replace(verdict=verdict)
             comments.append(review)
             if item["comments_count"]:
-                inline = await self.client.call("GET", f"{path}/{item['id']}/comments")
-                comments += [_parse_inline(comment, review.id) for comment in inline]
+                with self._reading_part(DiscussionPart.THREADS):
+                    inline = await self.client.call("GET", f"{path}/{item['id']}/comments")
+                    comments += [_parse_inline(comment, review.id) for comment in inline]
         # Only a thread's first comment says that it is resolved.
         resolved = {comment.thread for comment in comments if comment.is_resolved}
-        return sort_comments([c._replace(is_resolved=c.thread in resolved) for c in comments])
+        return [c._replace(is_resolved=c.thread in resolved) for c in comments]
 
     async def read_issue(self, number: int) -> Issue | None:
         item = await self._read_issues(f"/issues/{number}")
@@ -236,6 +316,15 @@ class Gitea(Forge):
             await self.read_repository()  # a hidden repository also gives 404
             return None
         return None if item.get("pull_request") else github_formats.parse_issue(item)
+
+    async def list_labelled_issues(self, label: str) -> list[Issue]:
+        items = await self.client.read_pages("/issues", state="open", type="issues", labels=label)
+        return github_formats.parse_labelled_issues(items, label)
+
+    async def find_labelling(self, number: int, label: str) -> Labelling | None:
+        events = await self._list_events(number, "label")
+        additions = [event for event in events if event["body"] == "1"]
+        return github_formats.find_labelling(additions, label, "user")
 
     async def list_issue_comments(self, issue: Issue) -> list[Comment]:
         return await self._list_plain_comments(issue.number)
@@ -246,25 +335,34 @@ class Gitea(Forge):
 
 
 def _mark_draft(title: str) -> str:
+    """Return the title with the prefix that makes a pull request a draft on Gitea."""
     return "WIP: " + title.removeprefix("WIP: ")
 
 
 def _may_team_write(team: Any) -> bool:
+    """Whether a team, given as the API's JSON, may push to the repository."""
     units = team.get("units_map") or {}
     return team["permission"] in ("admin", "owner") or units.get("repo.code") in _WRITING
 
 
 def _parse_pull(item: Any) -> Pull:
-    """`ref` stops naming the branch when that is deleted."""
+    """Convert Gitea's JSON to a `Pull`.
+
+    The branch comes from `label`, because `ref` stops naming it once it is deleted.
+    """
     return github_formats.parse_pull(item)._replace(branch=item["head"]["label"])
 
 
 def _parse_status(item: Any) -> Check:
-    """For a job of Actions, only Gitea's fixed descriptions tell some states apart."""
+    """Convert a commit status to a check.
+
+    Only its fixed description tells that a job of Actions was cancelled, skipped or is blocked.
+    """
     check = github_formats.parse_status(item, item["status"])
+    check = check._replace(base_name=_PULL_SUFFIX.sub(" (push)", check.name))
     if not _JOB_PAGE.search(item["target_url"] or ""):
         return check
-    check = check._replace(job=item["target_url"])
+    check = check._replace(job=item["target_url"], reason="")
     if check.state == CheckState.FAILED and _CANCELLED.match(check.detail):
         return check._replace(state=CheckState.CANCELLED, status="cancelled")
     if check.detail.startswith("Has been skipped"):
@@ -274,23 +372,30 @@ def _parse_status(item: Any) -> Check:
     return check
 
 
-def _relate_job(check: Check, checks: list[Check], *, is_fork: bool) -> Check:
-    """Correct a job's state by the commit's other jobs. A job's name ends with its event."""
+def _correct_job_state(check: Check, checks: list[Check], *, is_fork: bool) -> Check:
+    """Return the check with a state that takes the commit's other jobs into account.
+
+    A fork's run whose jobs are all blocked waits for a person. A cancelled job is superseded if the
+    same job runs or has a result for another event, which ends its name.
+    """
     if check.status == "blocked" and is_fork:  # other runs only wait for their turn
         run = check.job.rpartition("/")[0]
         siblings = [other for other in checks if other.job.rpartition("/")[0] == run]
         if all(other.status == "blocked" for other in siblings):  # the run needs approval
             return check._replace(state=CheckState.WAITING)
     if check.state == CheckState.CANCELLED:
-        name = _EVENT.sub("", check.name)
-        twins = [other for other in checks if _EVENT.sub("", other.name) == name]
+        name = _TRIGGER_SUFFIX.sub("", check.name)
+        twins = [other for other in checks if _TRIGGER_SUFFIX.sub("", other.name) == name]
         if any(twin.state not in (CheckState.CANCELLED, CheckState.SKIPPED) for twin in twins):
             return check._replace(state=CheckState.SUPERSEDED)
     return check
 
 
 def _parse_inline(item: Any, review: str) -> Comment:
-    """A thread is one review's comments on one line. Gitea does not say which are outdated."""
+    """Convert a review's comment on the code to a `Comment`.
+
+    A thread is one review's comments on one line. Gitea does not say which are outdated.
+    """
     place = format_place(item["path"], item["position"] or item["original_position"])
     side = "new" if item["position"] else "old"
     thread = f"{review}:{side}:{place}"

@@ -1,4 +1,4 @@
-"""GitHub and GitHub Enterprise."""
+"""The `Forge` for GitHub and GitHub Enterprise."""
 
 from http import HTTPStatus
 from typing import Any, Final
@@ -6,24 +6,39 @@ from urllib.parse import quote, urlsplit
 
 import aiohttp
 
-from corral.runner.forge.api import github_checks
 from corral.runner.forge.api.base import Forge, format_place, sort_comments
-from corral.runner.forge.api.client import PAGES_MAX, RATE_LIMIT_DEFAULT_S, ForgeError
+from corral.runner.forge.api.client import (
+    PAGES_MAX,
+    RATE_LIMIT_DEFAULT_S,
+    ForgeError,
+    build_limit_error,
+)
+from corral.runner.forge.api.github_check_reader import CheckReader
 from corral.runner.forge.api.github_formats import (
+    find_labelling,
     parse_comment,
     parse_issue,
+    parse_labelled_issues,
     parse_login,
     parse_pull,
-    parse_status,
 )
-from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Pull, Verdict
+from corral.runner.forge.facts import (
+    Check,
+    Comment,
+    DiscussionPart,
+    Issue,
+    Labelling,
+    Pull,
+    ReviewVerdict,
+)
 from corral.runner.forge.routes import ForgeRoute
 
 _VERDICTS: Final = {
-    "APPROVED": Verdict.APPROVED,
-    "CHANGES_REQUESTED": Verdict.CHANGES_REQUESTED,
-    "DISMISSED": Verdict.DISMISSED,
+    "APPROVED": ReviewVerdict.APPROVED,
+    "CHANGES_REQUESTED": ReviewVerdict.CHANGES_REQUESTED,
+    "DISMISSED": ReviewVerdict.DISMISSED,
 }
+_GRAPHQL_REFUSALS: Final = ("FORBIDDEN", "INSUFFICIENT_SCOPES", "NOT_FOUND")
 _NODE_FIELDS: Final = {
     "comments": "id isMinimized",
     "reviews": "id isMinimized",
@@ -32,7 +47,7 @@ _NODE_FIELDS: Final = {
 
 
 def locate_root(url: str) -> str:
-    """Return the API of the server with this web address."""
+    """Return the root URL of the REST API, for the GitHub server with this web address."""
     host = urlsplit(url).hostname or ""
     if host == "github.com" or host.endswith(".ghe.com"):
         return f"https://api.{host}"
@@ -45,10 +60,12 @@ class GitHub(Forge):
     scopes = "write access to Contents and Pull requests, and to read Actions and Commit statuses"
     issue_scope = "read access to Issues"
     commit_key = "sha"
+    has_conditional_requests = True
 
     def __init__(self, http: aiohttp.ClientSession, route: ForgeRoute) -> None:
         super().__init__(http, route)
         self._root = locate_root(route["url"])
+        self._checks = CheckReader(self)
 
     def locate_api(self) -> str:
         return f"{locate_root(self.route['url'])}/repos/{quote(self.route['repository'])}"
@@ -75,7 +92,7 @@ class GitHub(Forge):
     async def list_open_pulls(self) -> list[Pull]:
         return list(map(parse_pull, await self.client.read_pages("/pulls", state="open")))
 
-    async def read_pull(self, number: int) -> Pull | None:
+    async def read_pull_state(self, number: int) -> Pull | None:
         item = await self.client.find(f"/pulls/{number}")
         if item is None:
             await self.read_repository()  # a hidden repository also gives 404
@@ -87,10 +104,14 @@ class GitHub(Forge):
             issue = await self.client.read_if_allowed(f"/issues/{number}") or {}
             return pull._replace(ended_by=(issue.get("closed_by") or {}).get("login", ""))
         merges_itself = bool(item.get("auto_merge"))
-        if not merges_itself and not pull.is_draft and item["mergeable"] is not False:
-            queue = await self._query("pullRequest", number, "isInMergeQueue")
-            merges_itself = bool(queue.get("isInMergeQueue"))
         return pull._replace(has_conflict=_parse_conflict(item), merges_itself=merges_itself)
+
+    async def add_scheduled_merge(self, pull: Pull) -> Pull:
+        may_be_queued = pull.state == "open" and not (pull.is_draft or pull.has_conflict)
+        if pull.merges_itself or not may_be_queued:
+            return pull
+        queue = await self._query_graphql("pullRequest", pull.number, "isInMergeQueue")
+        return pull._replace(merges_itself=bool(queue.get("isInMergeQueue")))
 
     async def create_pull(
         self, branch: str, base: str, title: str, body: str, *, is_draft: bool
@@ -106,72 +127,29 @@ class GitHub(Forge):
             fields["base"] = base
         return parse_pull(await self.client.call("PATCH", f"/pulls/{pull.number}", fields))
 
-    async def has_ancestor(self, commit: str, ancestor: str) -> bool | None:
-        if commit == ancestor:
-            return True
-        # Only the first page has the diff.
-        path = f"/compare/{ancestor}...{commit}"
-        comparison = await self.client.read_if_allowed(path, per_page=1, page=2)
-        if comparison is None:
-            return None
-        return comparison["status"] in ("ahead", "identical")
-
     async def list_checks(self, commit: str, pull: Pull | None) -> list[Check]:
-        """Workflows count too: one may have jobs still to come, or fail without any."""
-        check_runs = await self._list_check_runs(commit)
-        try:
-            runs = await self.client.read_pages("/actions/runs", "workflow_runs", head_sha=commit)
-        except ForgeError as error:
-            if error.is_temporary or check_runs is None:
-                raise
-            runs = []  # a server without Actions
-        checks = []
-        latest = github_checks.select_runs(runs)
-        for run in latest:
-            found = await self._list_run(run, check_runs)
-            if github_checks.is_superseded(run, latest):
-                found = [check._replace(state=CheckState.SUPERSEDED) for check in found]
-            checks += found
-        suites = {run["check_suite_id"] for run in runs}
-        others = [job for job in check_runs or [] if _read_suite(job) not in suites]
-        checks += map(github_checks.parse_job, others)
-        statuses = await self.client.read_pages(f"/commits/{commit}/status", "statuses")
-        return checks + [parse_status(item, item["state"]) for item in statuses]
+        return await self._checks.list_checks(commit, pull)
 
-    async def _list_check_runs(self, commit: str) -> list[Any] | None:
-        """Return None for a fine-grained token, which cannot get this permission."""
-        if self.caveat:
-            return None
-        try:
-            return await self.client.read_pages(f"/commits/{commit}/check-runs", "check_runs")
-        except ForgeError as error:
-            if error.status != HTTPStatus.FORBIDDEN:
-                raise
-        self.caveat = "This token sees Actions and commit statuses, but no checks of other apps."
-        return None
+    async def list_base_checks(self, commit: str, base: str) -> list[Check]:
+        return await self._checks.list_checks(commit, None, base)
 
-    async def _list_run(self, run: Any, check_runs: list[Any] | None) -> list[Check]:
-        path = f"/actions/runs/{run['id']}"
-        if check_runs is None:
-            jobs = await self.client.read_pages(f"{path}/jobs", "jobs")
-        else:
-            jobs = [job for job in check_runs if _read_suite(job) == run["check_suite_id"]]
-        needs_reviewer = False
-        if any(item["status"] == "waiting" for item in (run, *jobs)):
-            held = await self.client.read_if_allowed(f"{path}/pending_deployments")
-            needs_reviewer = held is None or any(item["reviewers"] for item in held)
-        return github_checks.parse_run(run, jobs, needs_reviewer=needs_reviewer)
+    async def read_reason(self, job: str) -> str:
+        return await self._checks.read_reason(job)
 
     async def read_log(self, commit: str, job: str) -> str:
-        """The steps that clean up follow the error, and would fill the end."""
+        """Return the end of a job's log, up to its last error.
+
+        The steps that clean up come after the error, and would otherwise fill the excerpt.
+        """
         log = await self.client.read_log(f"/actions/jobs/{job}/logs")
         before, marker, after = log.rpartition("##[error]")
         return before + marker + after.partition("\n")[0] if marker else log
 
     async def list_comments(self, pull: Pull) -> list[Comment]:
-        plain = await self.client.read_pages(f"/issues/{pull.number}/comments")
-        reviews = await self.client.read_pages(f"/pulls/{pull.number}/reviews")
-        inline = await self.client.read_pages(f"/pulls/{pull.number}/comments")
+        path = f"/pulls/{pull.number}"
+        plain = await self._list_part(DiscussionPart.COMMENTS, f"/issues/{pull.number}/comments")
+        reviews = await self._list_part(DiscussionPart.REVIEWS, f"{path}/reviews")
+        inline = await self._list_part(DiscussionPart.THREADS, f"{path}/comments")
         lists = {"comments": plain, "reviews": reviews, "reviewThreads": inline}
         names = [name for name, items in lists.items() if items]
         nodes = await self._read_nodes("pullRequest", pull.number, names)
@@ -191,12 +169,28 @@ class GitHub(Forge):
         ]
         return sort_comments(comments)
 
+    async def _list_part(self, part: DiscussionPart, path: str) -> list[Any]:
+        """Return the JSON of one part's comments, or none if they cannot be read."""
+        items = []
+        with self._reading_part(part):
+            items += [item for item in await self.client.read_pages(path) if item["node_id"]]
+        return items
+
     async def read_issue(self, number: int) -> Issue | None:
         item = await self._read_issues(f"/issues/{number}")
         if item is None:
             await self.check_issue_access()  # a missing permission can give 404 too
             return None
         return None if item.get("pull_request") else parse_issue(item)
+
+    async def list_labelled_issues(self, label: str) -> list[Issue]:
+        items = await self.client.read_pages("/issues", state="open", labels=label)
+        return parse_labelled_issues(items, label)
+
+    async def find_labelling(self, number: int, label: str) -> Labelling | None:
+        events = await self.client.read_pages(f"/issues/{number}/events")
+        additions = [event for event in events if event["event"] == "labeled"]
+        return find_labelling(additions, label, "actor")
 
     async def list_issue_comments(self, issue: Issue) -> list[Comment]:
         items = await self.client.read_pages(f"/issues/{issue.number}/comments")
@@ -205,7 +199,11 @@ class GitHub(Forge):
         return [parse_comment(item, "comment") for item in items if item["node_id"] not in hidden]
 
     async def _read_nodes(self, kind: str, number: int, names: list[str]) -> list[Any]:
-        """Return these lists' comments, as far as GraphQL tells. Threads give `isResolved`."""
+        """Return what only GraphQL says about comments: `isMinimized`, and a thread's `isResolved`.
+
+        `kind` is `issue` or `pullRequest`, and `names` are the keys of `_NODE_FIELDS` to read. The
+        result is empty if the token may not use GraphQL.
+        """
         nodes = []
         cursors: dict[str, str | None] = dict.fromkeys(names)
         for _ in range(PAGES_MAX):
@@ -216,7 +214,7 @@ class GitHub(Forge):
                 f"{{ pageInfo {{ hasNextPage endCursor }} nodes {{ {_NODE_FIELDS[name]} }} }}"
                 for name in cursors
             )
-            pages = await self._query(kind, number, fields, **cursors)
+            pages = await self._query_graphql(kind, number, fields, **cursors)
             cursors = {}
             for name, page in pages.items():
                 if page:
@@ -225,8 +223,10 @@ class GitHub(Forge):
                         cursors[name] = page["pageInfo"]["endCursor"]
         return nodes
 
-    async def _query(self, kind: str, number: int, fields: str, **cursors: str | None) -> Any:
-        """Return fields of an issue or pull request, or none if GraphQL refuses."""
+    async def _query_graphql(
+        self, kind: str, number: int, fields: str, **cursors: str | None
+    ) -> Any:
+        """Return these GraphQL fields of an issue or pull request, or {} if the forge refuses."""
         owner, _, name = self.route["repository"].partition("/")
         declared = "".join(f", ${cursor}: String" for cursor in cursors)
         selection = f"{kind}(number: $number) {{ {fields} }}"
@@ -242,14 +242,37 @@ class GitHub(Forge):
             if not error.is_refusal:
                 raise
             return {}
-        if any(error.get("type") == "RATE_LIMITED" for error in response.get("errors") or []):
-            message = "the forge's rate limit for GraphQL is reached"
-            raise ForgeError(message, HTTPStatus.TOO_MANY_REQUESTS, wait_s=RATE_LIMIT_DEFAULT_S)
+        self._check_graphql_errors(response.get("errors") or [])
         repository = (response.get("data") or {}).get("repository") or {}
         return repository.get(kind) or {}
 
+    def _check_graphql_errors(self, errors: list[Any]) -> None:
+        """Raise for GraphQL's errors, which come with HTTP 200, unless each is a lasting refusal.
+
+        Going on without the answer would print hidden comments, and count resolved threads as open.
+        """
+        if any(map(_is_rate_limit, errors)):
+            limit = self.client.limits.get("graphql")
+            reset_s = limit.reset_s if limit and not limit.remaining else 0
+            raise build_limit_error(max(reset_s, self.client.wait_s) or RATE_LIMIT_DEFAULT_S)
+        if not all(map(_is_refusal, errors)):
+            raise ForgeError("the forge's GraphQL API has failed", HTTPStatus.BAD_GATEWAY)
+
+
+def _is_rate_limit(error: Any) -> bool:
+    """Whether a GraphQL error is a rate limit. GitHub has several types for that."""
+    is_named = str(error.get("type")).startswith("RATE_LIMIT")
+    return is_named or "rate limit" in str(error.get("message")).lower()
+
+
+def _is_refusal(error: Any) -> bool:
+    """Whether a GraphQL error says that the token may not read a field, or the server lacks it."""
+    is_unknown_field = (error.get("extensions") or {}).get("code") == "undefinedField"
+    return is_unknown_field or error.get("type") in _GRAPHQL_REFUSALS
+
 
 def _flatten_threads(nodes: list[Any]) -> list[Any]:
+    """Replace each thread among the nodes with its comments, which get its `isResolved`."""
     comments = []
     for node in filter(None, nodes):
         if "isResolved" in node:
@@ -260,11 +283,8 @@ def _flatten_threads(nodes: list[Any]) -> list[Any]:
     return comments
 
 
-def _read_suite(job: Any) -> int | None:
-    return (job["check_suite"] or {}).get("id")
-
-
 def _parse_conflict(item: Any) -> bool | None:
+    """Whether a pull request conflicts with its base; None while GitHub has not said so."""
     if item["mergeable"] is None:
         return None
     if item["mergeable"]:
@@ -275,13 +295,14 @@ def _parse_conflict(item: Any) -> bool | None:
 
 
 def _parse_review(item: Any, *, is_hidden: bool) -> Comment:
-    """A minimized review loses its text, but its verdict stands."""
+    """Convert a review to a `Comment`. A minimized one loses its text, but keeps its verdict."""
     review = parse_comment(item, "review")
-    verdict = _VERDICTS.get(item["state"], Verdict.COMMENTED)
+    verdict = _VERDICTS.get(item["state"], ReviewVerdict.COMMENTED)
     return review._replace(verdict=verdict, text="" if is_hidden else review.text)
 
 
 def _parse_inline(item: Any, is_resolved: bool | None) -> Comment:
+    """Convert a review's comment on the code to a `Comment`."""
     review = item["pull_request_review_id"]
     return parse_comment(item, "inline")._replace(
         place=format_place(item["path"], item.get("line") or item.get("original_line")),

@@ -1,9 +1,9 @@
-"""The JSON formats that GitHub and Gitea share. No I/O."""
+"""Parse the JSON objects that GitHub and Gitea have in common. No I/O."""
 
 from typing import Any, Final
 
-from corral.runner.forge.api.base import DELETED_USER, format_time
-from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Pull
+from corral.runner.forge.api.base import DELETED_USER, format_time, is_about_label
+from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Labelling, Pull
 
 _STATUS_STATES: Final = {
     "pending": CheckState.RUNNING,
@@ -13,6 +13,7 @@ _STATUS_STATES: Final = {
 
 
 def parse_login(user: Any) -> str:
+    """Return the login from a user's JSON, or a placeholder for a deleted account."""
     return str(user["login"]) if user else DELETED_USER
 
 
@@ -31,6 +32,7 @@ def parse_pull(item: Any) -> Pull:
         author=parse_login(item["user"]),
         is_fork=repository.get("id") != item["base"]["repo"]["id"],
         updated=format_time(item["updated_at"]),
+        merged=format_time(item["merged_at"]) if item.get("merged_at") else "",
         is_by_bot=_is_bot(item["user"]),
     )
 
@@ -44,17 +46,41 @@ def parse_issue(item: Any) -> Issue:
         body=item.get("body") or "",
         author=parse_login(item["user"]),
         is_by_bot=_is_bot(item["user"]),
+        labels=tuple(str(label["name"]) for label in item.get("labels") or ()),
+        updated=format_time(item["updated_at"]) if item.get("updated_at") else "",
     )
 
 
+def parse_labelled_issues(items: list[Any], label: str) -> list[Issue]:
+    """Return the issues with this label. Gitea lists all of them if it does not know the label."""
+    issues = [parse_issue(item) for item in items if not item.get("pull_request")]
+    return [issue for issue in issues if issue.has_label(label)]
+
+
+def find_labelling(additions: list[Any], label: str, user_key: str) -> Labelling | None:
+    """Return the latest of the events that add this label. `user_key` names an event's author."""
+    matching = [event for event in additions if is_about_label(event, label)]
+    if not matching:
+        return None
+    event = max(matching, key=lambda event: event["id"])
+    user = event[user_key]
+    time = format_time(event["created_at"])
+    return Labelling(str(event["id"]), time, parse_login(user), _is_bot(user))
+
+
 def parse_status(item: Any, status: str) -> Check:
+    """Convert a commit status to a check. `status` is its state, whose key differs by forge."""
     detail = " ".join(filter(None, (item.get("description"), item.get("target_url"))))
     state = _STATUS_STATES.get(status, CheckState.FAILED)
-    return Check(item["context"], state, status, detail=detail)
+    reason = item.get("description") or ""
+    return Check(item["context"], state, status, detail=detail, reason=reason)
 
 
 def parse_comment(item: Any, kind: str) -> Comment:
-    """Each `kind` of comment is numbered separately."""
+    """Convert a comment or review to a `Comment`.
+
+    `kind` becomes part of its id, because the forge numbers each kind separately.
+    """
     return Comment(
         id=f"{kind}-{item['id']}",
         time=format_time(item.get("submitted_at") or item["created_at"]),

@@ -1,4 +1,4 @@
-"""GitLab, whose pull requests are called merge requests."""
+"""The `Forge` for GitLab, whose pull requests are called merge requests."""
 
 import re
 from http import HTTPStatus
@@ -12,11 +12,20 @@ from corral.runner.forge.api.base import (
     DELETED_USER,
     Forge,
     format_time,
+    is_about_label,
     keep_latest,
     sort_comments,
 )
 from corral.runner.forge.api.client import ForgeError
-from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Pull, Verdict
+from corral.runner.forge.facts import (
+    Check,
+    Comment,
+    DiscussionPart,
+    Issue,
+    Labelling,
+    Pull,
+    ReviewVerdict,
+)
 from corral.runner.forge.routes import ForgeRoute
 
 DEVELOPER_LEVEL: Final = 30
@@ -33,6 +42,7 @@ class GitLab(Forge):
     issue_scope = "the scope api, or read access to work items"
     pulls_path = "/merge_requests"
     branches_path = "/repository/branches"
+    update_throttle_s = 60
 
     def __init__(self, http: aiohttp.ClientSession, route: ForgeRoute) -> None:
         super().__init__(http, route)
@@ -69,7 +79,7 @@ class GitLab(Forge):
     async def list_open_pulls(self) -> list[Pull]:
         return list(map(_parse_pull, await self.client.read_pages(self.pulls_path, state="opened")))
 
-    async def read_pull(self, number: int) -> Pull | None:
+    async def read_pull_state(self, number: int) -> Pull | None:
         item = await self.client.find(f"/merge_requests/{number}")
         if item is None:
             await self.read_repository()  # a hidden project also gives 404
@@ -94,44 +104,64 @@ class GitLab(Forge):
             fields["target_branch"] = base
         return _parse_pull(await self.client.call("PUT", f"/merge_requests/{pull.number}", fields))
 
-    async def has_ancestor(self, commit: str, ancestor: str) -> bool | None:
-        if commit == ancestor:
-            return True
-        refs = {"refs[]": [commit, ancestor]}
-        common = await self.client.read_if_allowed("/repository/merge_base", **refs)
-        return None if common is None else bool(common["id"] == ancestor)
-
     async def list_checks(self, commit: str, pull: Pull | None) -> list[Check]:
-        checks = []
-        pipelines = await self._list_pipelines(commit, pull)
-        for pipeline in pipelines:
-            found = await self._list_pipeline(pipeline)
-            if gitlab_checks.is_superseded(pipeline, pipelines):
-                found = [check._replace(state=CheckState.SUPERSEDED) for check in found]
-            checks += found
-        return checks
+        """Return the checks of the one pipeline that decides whether the merge request passes."""
+        pipeline = await self._find_head_pipeline(commit, pull) if pull else None
+        if pipeline is None:
+            pipeline = gitlab_checks.select_pipeline(await self._list_pipelines(commit), pull)
+        return await self._list_pipeline_checks(pipeline) if pipeline else []
 
-    async def _list_pipelines(self, commit: str, pull: Pull | None) -> list[Any]:
+    async def list_base_checks(self, commit: str, base: str) -> list[Check]:
+        pipeline = gitlab_checks.select_base_pipeline(await self._list_pipelines(commit), base)
+        return await self._list_pipeline_checks(pipeline) if pipeline else []
+
+    async def _find_head_pipeline(self, commit: str, pull: Pull) -> Any:
+        """Return the pipeline on the merge request's page, or None unless it is this commit's.
+
+        A fork's pipeline belongs to another project, and is left out.
+        """
+        details = await self.client.call("GET", f"/merge_requests/{pull.number}")
+        head = details.get("head_pipeline")
+        if not head or head["project_id"] != details["target_project_id"]:
+            return None
+        if head["sha"] == commit:
+            return head
+        # A pipeline for merged results runs on a merge of the commit into the base.
+        prefix = f"refs/merge-requests/{pull.number}"
+        if head["ref"] in (f"{prefix}/merge", f"{prefix}/train"):
+            merge = await self.client.call("GET", f"/repository/commits/{head['sha']}")
+            if commit in merge["parent_ids"]:
+                return head
+        return None
+
+    async def _list_pipelines(self, commit: str) -> list[Any]:
+        """Return the commit's pipelines, or none if CI is off."""
         try:
-            pipelines = await self.client.read_pages("/pipelines", sha=commit)
+            return await self.client.read_pages("/pipelines", sha=commit)
         except ForgeError as error:
             if error.is_temporary or (await self.read_repository()).get("jobs_enabled", True):
                 raise
             return []
-        if pull:
-            details = await self.client.call("GET", f"/merge_requests/{pull.number}")
-            head = details.get("head_pipeline")
-            # A pipeline for merged results runs on a merge of the commit into the base.
-            if head and head["ref"] == f"refs/merge-requests/{pull.number}/merge":
-                merge = await self.client.call("GET", f"/repository/commits/{head['sha']}")
-                if commit in merge["parent_ids"]:
-                    pipelines.append(head)
-        cancelled = [pipeline for pipeline in pipelines if pipeline["status"] == "canceled"]
-        others = [pipeline for pipeline in pipelines if pipeline["status"] != "canceled"]
-        return keep_latest(others, "ref", "source") + keep_latest(cancelled, "ref", "source")
 
-    async def _list_pipeline(self, pipeline: Any, depth: int = 0) -> list[Check]:
-        """A commit's statuses have external checks too, but not the jobs of child pipelines."""
+    async def _add_failure_reasons(self, path: str, statuses: list[Any]) -> list[Any]:
+        """Return a pipeline's statuses with the failed jobs' reasons, which statuses lack."""
+        if all(status["status"] != "failed" or status["allow_failure"] for status in statuses):
+            return statuses
+        try:
+            failed = await self.client.read_pages(f"{path}/jobs", scope="failed")
+        except ForgeError as error:
+            if not error.is_refusal:
+                raise
+            return statuses
+        jobs = {job["id"]: job for job in failed}
+        return [status | jobs.get(status["id"], {}) for status in statuses]
+
+    async def _list_pipeline_checks(self, pipeline: Any, depth: int = 0) -> list[Check]:
+        """Return the checks of a pipeline: itself, its jobs, and those of its child pipelines.
+
+        At the top, the jobs come from the commit's statuses, which have external checks too. Those
+        lack the jobs of child pipelines, so these are requested separately.
+        """
         path = f"/pipelines/{pipeline['id']}"
         if depth:
             jobs = await self.client.read_pages(f"{path}/jobs")
@@ -140,6 +170,7 @@ class GitLab(Forge):
             jobs = await self.client.read_pages(statuses, pipeline_id=pipeline["id"])
             # Older versions ignore that filter, and list the jobs of all of the commit's pipelines.
             jobs = [job for job in jobs if job.get("pipeline_id", pipeline["id"]) == pipeline["id"]]
+            jobs = await self._add_failure_reasons(path, jobs)
         triggers = keep_latest(await self.client.read_pages(f"{path}/bridges"), "name")
         names = {trigger["name"] for trigger in triggers}
         jobs = [job for job in keep_latest(jobs, "name") if job["name"] not in names]
@@ -147,9 +178,12 @@ class GitLab(Forge):
         for trigger in triggers:
             child = trigger.get("downstream_pipeline")
             found = []
-            if child and child["project_id"] == pipeline["project_id"] and depth < CHILD_DEPTH_MAX:
-                found = await self._list_pipeline(child, depth + 1)
+            is_in_same_project = bool(child) and child["project_id"] == pipeline["project_id"]
+            if is_in_same_project and depth < CHILD_DEPTH_MAX:
+                found = await self._list_pipeline_checks(child, depth + 1)
             checks += gitlab_checks.parse_trigger(trigger, found)
+        if pipeline["status"] == "failed" and not checks and "yaml_errors" not in pipeline:
+            pipeline = await self.client.call("GET", path)  # a list leaves out why
         return gitlab_checks.parse_pipeline(pipeline, checks)
 
     async def read_log(self, commit: str, job: str) -> str:
@@ -161,16 +195,26 @@ class GitLab(Forge):
             return ""  # an external check
 
     async def list_comments(self, pull: Pull) -> list[Comment]:
-        """Only the verdicts that stand are listed: GitLab keeps no withdrawn ones."""
+        """Return the merge request's notes, and its approvals and requests for changes as reviews.
+
+        Only the verdicts that still stand are listed, because GitLab keeps no withdrawn ones.
+        """
         path = f"/merge_requests/{pull.number}"
-        discussions = await self.client.read_pages(f"{path}/discussions")
-        approvals = await self.client.read_if_allowed(f"{path}/approvals") or {}
-        reviewers = await self.client.read_if_allowed(f"{path}/reviewers", per_page=100) or []
-        verdicts = [(item, Verdict.APPROVED) for item in approvals.get("approved_by", [])]
-        objectors = [item for item in reviewers if item["state"] == "requested_changes"]
-        verdicts += [(item, Verdict.CHANGES_REQUESTED) for item in objectors]
-        notes = sort_comments(gitlab_notes.parse_discussions(discussions, pull.head))
-        comments = gitlab_notes.group_reviews(notes)
+        discussions = []
+        comments = []
+        with self._reading_part(DiscussionPart.THREADS):
+            items = await self.client.read_pages(f"{path}/discussions")
+            notes = sort_comments(gitlab_notes.parse_discussions(items, pull.head))
+            comments = gitlab_notes.group_reviews(notes)
+            discussions = items
+        verdicts = []
+        with self._reading_part(DiscussionPart.REVIEWS):
+            approvals = await self.client.find(f"{path}/approvals") or {}
+            verdicts += [(one, ReviewVerdict.APPROVED) for one in approvals.get("approved_by", [])]
+        with self._reading_part(DiscussionPart.REVIEWS):
+            reviewers = await self.client.read_if_allowed(f"{path}/reviewers", per_page=100) or []
+            objectors = gitlab_notes.list_objectors(reviewers, discussions)
+            verdicts += [(item, ReviewVerdict.CHANGES_REQUESTED) for item in objectors]
         for item, verdict in verdicts:
             time = item.get("approved_at") or item.get("created_at") or pull.updated
             comments.append(gitlab_notes.parse_verdict(item["user"], verdict, time, discussions))
@@ -184,15 +228,22 @@ class GitLab(Forge):
             return None
         if item["confidential"]:
             return None
-        return Issue(
-            number=int(item["iid"]),
-            url=item["web_url"],
-            state="closed" if item["state"] == "closed" else "open",
-            title=item["title"],
-            body=item["description"] or "",
-            author=_parse_author(item),
-            is_by_bot=await self._is_by_bot(item),
-        )
+        return _parse_issue(item)._replace(is_by_bot=await self._is_by_bot(item))
+
+    async def list_labelled_issues(self, label: str) -> list[Issue]:
+        items = await self.client.read_pages("/issues", state="opened", labels=label)
+        issues = [_parse_issue(item) for item in items if not item["confidential"]]
+        return [issue for issue in issues if issue.has_label(label)]
+
+    async def find_labelling(self, number: int, label: str) -> Labelling | None:
+        events = await self.client.read_pages(f"/issues/{number}/resource_label_events")
+        additions = [one for one in events if one["action"] == "add" and is_about_label(one, label)]
+        if not additions:
+            return None
+        event = max(additions, key=lambda event: event["id"])
+        item = {"author": event["user"]}
+        time = format_time(event["created_at"])
+        return Labelling(str(event["id"]), time, _parse_author(item), await self._is_by_bot(item))
 
     async def list_issue_comments(self, issue: Issue) -> list[Comment]:
         discussions = await self.client.read_pages(f"/issues/{issue.number}/discussions")
@@ -200,14 +251,16 @@ class GitLab(Forge):
         return await self._mark_bots(comments, _list_authors(discussions))
 
     async def _mark_bots(self, comments: list[Comment], users: list[Any]) -> list[Comment]:
+        """Return the comments in order of time, with `is_bot` set. `users` are their authors."""
         bots = {user["username"] for user in users if await self._is_bot(user)}
         return sort_comments([c._replace(is_bot=c.author in bots) for c in comments])
 
     async def _is_by_bot(self, item: Any) -> bool:
+        """Whether a bot wrote this merge request or issue, which is given as the API's JSON."""
         return bool(item["author"]) and await self._is_bot(item["author"])
 
     async def _is_bot(self, user: Any) -> bool:
-        """Only a user's profile says that it is a bot. The names of tokens' accounts do too."""
+        """Whether a user is a bot, by the name of an access token's account or by its profile."""
         login = user["username"]
         if re.match(r"(project|group)_\d+_bot", login):
             return True
@@ -218,11 +271,16 @@ class GitLab(Forge):
 
 
 def _list_authors(discussions: list[Any]) -> list[Any]:
+    """Return the JSON of the author of each ordinary comment in the discussions."""
     notes = (note for discussion in discussions for note in discussion["notes"])
     return [note["author"] for note in notes if gitlab_notes.is_shown(note)]
 
 
 def _format_text(title: str, body: str | None, *, is_draft: bool) -> dict[str, str]:
+    """Return the API's fields for a title and description.
+
+    Quick actions such as `/merge` are escaped, because GitLab would run them.
+    """
     if is_draft:
         title = "Draft: " + title.removeprefix("Draft: ")
     if body is None:
@@ -232,7 +290,21 @@ def _format_text(title: str, body: str | None, *, is_draft: bool) -> dict[str, s
 
 
 def _parse_author(item: Any) -> str:
+    """Return the author's login from the API's JSON, or a placeholder for a deleted account."""
     return str(item["author"]["username"]) if item["author"] else DELETED_USER
+
+
+def _parse_issue(item: Any) -> Issue:
+    return Issue(
+        number=int(item["iid"]),
+        url=item["web_url"],
+        state="closed" if item["state"] == "closed" else "open",
+        title=item["title"],
+        body=item["description"] or "",
+        author=_parse_author(item),
+        labels=tuple(map(str, item.get("labels") or ())),
+        updated=format_time(item["updated_at"]) if item.get("updated_at") else "",
+    )
 
 
 def _parse_pull(item: Any) -> Pull:
@@ -249,11 +321,15 @@ def _parse_pull(item: Any) -> Pull:
         author=_parse_author(item),
         is_fork=item["source_project_id"] != item["target_project_id"],
         updated=format_time(item["updated_at"]),
+        merged=format_time(item["merged_at"]) if item.get("merged_at") else "",
     )
 
 
 def _parse_conflict(item: Any) -> bool | None:
-    """`has_conflicts` is also true for a branch that is missing or has no commits."""
+    """Whether a merge request conflicts with its base; None while GitLab is still comparing.
+
+    `has_conflicts` alone is also true for a branch that is missing or has no commits.
+    """
     detailed = item.get("detailed_merge_status")
     if item.get("merge_status") in _COMPARING or detailed in _COMPARING:
         return None

@@ -1,0 +1,71 @@
+"""The Markdown of the reply to `!issue`. No I/O."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from corral.core.text import fit_code_span, join_paragraphs
+from corral.core.wire.issues import Entry, IssueState
+
+_NOTHING: Final = "No issue was taken"
+# Stored with the command, so that a release without `!issue` posts it after a rollback.
+NOT_RUN: Final = f"{_NOTHING}, because this version of Corral has no `!issue`."
+STOPPED: Final = f"{_NOTHING}, because you stopped this command."
+DROPPED: Final = "Stopped your `!issue` before it took any issue."
+NO_ACCESS: Final = f"{_NOTHING}, because you may no longer use this agent here."
+WHICH_AGENT: Final = f"{_NOTHING}. This room has several agents, so mention the one that you mean."
+HAS_FILES: Final = "Nothing was started, because `!issue` takes no files. Attach them to the issue."
+UNABLE: Final = _NOTHING + ", because {name} has no project with a token."
+SILENT: Final = _NOTHING + ", because {name} has not responded. Send the command again."
+WAITS_FOR_AGENT: Final = (
+    "{name} has not looked these issues up yet. I keep trying for an hour, and reply here. "
+    "`!stop all` drops the command."
+)
+_FOOTER: Final = "`!issues` shows how they are doing, and `!stop all` stops them."
+
+OTHER_REPOSITORY: Final = "its link is not to this project's repository"
+HAS_TASK: Final = "it already has an open task"
+TAKEN_ELSEWHERE: Final = "it is already taken"
+FULL: Final = "{limit} tasks already wait for this agent; send it again later"
+_UNKNOWN: Final = "the git server gave no answer about it; send it again later"
+_STATES: Final = {
+    IssueState.CLOSED: "it is closed",
+    IssueState.MISSING: "there is no such issue",
+    IssueState.PULL_REQUEST: "it is a pull request",
+    IssueState.UNKNOWN: _UNKNOWN,
+}
+_TITLE_MAX_CHARS: Final = 80
+
+
+def explain_entry(entry: Entry) -> str | None:
+    """Return why the runner's facts rule out a task, or None."""
+    if entry.state is not IssueState.OPEN:
+        return _STATES[entry.state]
+    if entry.is_other_home:
+        return TAKEN_ELSEWHERE
+    if entry.open_pull:
+        return f"its pull request {entry.open_pull} is still open"
+    return None
+
+
+def format_taken(entry: Entry, *, continues: bool) -> str:
+    words = [f"- #{entry.number}"]
+    if title := fit_code_span(" ".join(entry.title.split())[:_TITLE_MAX_CHARS]).strip():
+        words.append(f"`{title}`")
+    if continues:
+        words.append("(continues the stopped task)")
+    return " ".join(words)
+
+
+def format_reply(project: str, taken: Sequence[str], refused: Mapping[str, Sequence[int]]) -> str:
+    """`taken` has the lines of `format_taken`, and `refused` the numbers for each reason."""
+    paragraphs = []
+    if taken:
+        paragraphs.append("\n".join([f"Taken, in `{fit_code_span(project)}`:", *taken]))
+    if refused:
+        lines = ["Not taken:"]
+        for reason, numbers in refused.items():
+            lines += (f"- #{number}: {reason}." for number in numbers)
+        paragraphs.append("\n".join(lines))
+    if taken:
+        paragraphs.append(_FOOTER)
+    return join_paragraphs(*paragraphs)

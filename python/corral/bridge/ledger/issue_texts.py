@@ -1,0 +1,110 @@
+"""The Markdown that the bridge writes about the life of issue tasks. No I/O."""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from corral.bridge.domain import Reason
+from corral.bridge.ledger.issue_runs import BUDGET
+from corral.bridge.ledger.issues import Ending, IssueTask
+from corral.core.failures.kinds import Kind
+from corral.core.text import join_paragraphs
+from corral.core.wire.issues import Obstacle
+
+SUMMARY_LINES_MAX: Final = 50
+NOT_RETRIED: Final = "I did not retry this task, because the issue has another one by now."
+_URL: Final = re.compile(r"https?://[A-Za-z0-9._~:/%+=-]+")
+
+# Each completes "It did not start, because …".
+_OBSTACLES: Final[Mapping[str, str]] = {
+    Obstacle.CLOSED: "the issue is closed",
+    Obstacle.CHANGED: "its title or description has changed since it was accepted",
+    Obstacle.UNLABELLED: "its label was removed",
+    Obstacle.HAS_PULL: "an earlier task's pull request is still open",
+    Obstacle.NO_PROJECT: "the agent no longer has this repository as a project with a token",
+    Ending.WITHDRAWN: "its label was removed",
+    Ending.EXPIRED: "it has waited for a week",
+}
+_ENDINGS: Final[Mapping[str, str]] = {
+    Ending.STOPPED: "stopped",
+    Reason.ANSWERED: "the agent replied without opening one",
+    Kind.TASK_CAP: "it reached its cost cap",
+    Kind.BUDGET: "a daily budget ran out",
+    Reason.INPUT_TIMEOUT: "its question got no answer",
+    Reason.ASKER_GONE: "its question got no answer",
+    Reason.OWNER_WITHOUT_ACCESS: "its owner has left or lost access",
+    Reason.AGENT_UNREACHABLE: "the agent was unreachable",
+    Reason.TASK_TIMEOUT: "it timed out",
+    Reason.TASK_INTERRUPTED: "it was interrupted",
+    Reason.TASK_LOST: "its outcome is unknown",
+    Reason.TASK_UNREACHABLE: "its outcome is unknown",
+    Reason.CALL_UNCERTAIN: "its outcome is unknown",
+    Reason.MAY_HAVE_RUN: "its outcome is unknown",
+}
+_WAITS: Final[Mapping[str, str]] = {
+    BUDGET: "a daily budget is used up",
+    Obstacle.NO_CLONE: "no clone is free",
+    Obstacle.NO_FORGE: "the forge does not respond",
+}
+
+
+def format_prompt(task: IssueTask, *, is_retry: bool) -> str:
+    """The runner puts its own instructions before that of a start."""
+    request = f"Do issue {task.number}."
+    if is_retry:
+        request = f"Go on with issue {task.number}. Do not repeat what is done."
+    return join_paragraphs(request, task.instructions)
+
+
+def format_obstacle(obstacle: Obstacle, number: str) -> str:
+    text = f"I did not start, because {_OBSTACLES[obstacle]}."
+    if obstacle is Obstacle.CHANGED:
+        return f"{text} Read it again. To hand it over as it is now, send `!issue {number}`."
+    return text
+
+
+def describe_outcome(task: IssueTask) -> str:
+    """Name an ended task's pull request, or say why there is none."""
+    reason = task.reason or ""
+    if reason in _OBSTACLES and not task.pull_number:
+        return f"not started, because {_OBSTACLES[reason]}"
+    ending = _ENDINGS.get(reason, "it failed")
+    if not task.pull_number:
+        return ending if reason == Ending.STOPPED else f"no pull request: {ending}"
+    name = f"pull request {task.pull_number}"
+    if _URL.fullmatch(task.pull_url or ""):
+        name = f"[{name}]({task.pull_url})"
+    return name if reason == Reason.ANSWERED else f"{name}, but unfinished: {ending}"
+
+
+def describe_wait(task: IssueTask) -> str:
+    cause = _WAITS.get(task.wait_cause or "")
+    return f"waits, because {cause}" if cause else "waits for its turn"
+
+
+def format_wait(cause: str, note: str = "") -> str:
+    reason = f"Your issue tasks wait, because {_WAITS[cause]}. {note}".rstrip()
+    return f"{reason} They start by themselves, for up to a week. `!stop all` ends them."
+
+
+def format_expired(tasks: Sequence[IssueTask]) -> str:
+    numbers = ", ".join(str(task.number) for task in tasks)
+    return (
+        f"These issues have waited for a week, and will not start: {numbers}. "
+        "To hand one over again, use `!issue`."
+    )
+
+
+def format_summary(tasks: Sequence[IssueTask], cost: str) -> str:
+    """List those without a pull request first. `cost` is empty if none was reported."""
+    opened = sum(1 for task in tasks if task.pull_number)
+    head = "Your issue task has ended."
+    if len(tasks) > 1:
+        head = f"All {len(tasks)} issue tasks have ended, {opened} with a pull request."
+    if cost:
+        head = f"{head} Cost: {cost}."
+    ordered = sorted(tasks, key=lambda task: bool(task.pull_number))
+    lines = [f"- Issue {task.number}: {describe_outcome(task)}" for task in ordered]
+    if len(lines) > SUMMARY_LINES_MAX:
+        lines[SUMMARY_LINES_MAX:] = [f"- and {len(lines) - SUMMARY_LINES_MAX} more"]
+    return join_paragraphs(head, "\n".join(lines))

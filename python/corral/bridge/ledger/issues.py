@@ -1,0 +1,197 @@
+"""Accept and end issue tasks. Each is a row of `bridge_issues`; a job only carries it out.
+
+    accept ─▶ waiting ─▶ running ─▶ ended
+                │  ▲        │         │
+                │  └────────┘         └─▶ running, by a person's `!retry`
+                └─▶ ended: stopped, withdrawn or expired
+
+`scheduler.issues` starts a task, and ends it once it has no open job. One that has found no clone,
+no forge or no budget waits again. An agent has at most one open task for an issue.
+
+Every change needs the intake lock (`unprompted.open_locked`), which orders stops and starts.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields
+from datetime import datetime
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from corral.bridge import ids
+from corral.bridge.connection import Connection
+from corral.bridge.context_keys import Task, TaskKind, add_branch
+from corral.core.sqlfiles import load_sql
+from corral.core.text import storable
+
+SQL: Final = load_sql("corral.bridge", "sql/issues.sql")
+WAITING_MAX: Final = 200  # for each agent
+
+
+class TaskState(StrEnum):
+    WAITING = "waiting"
+    RUNNING = "running"
+    ENDED = "ended"
+
+
+class Ending(StrEnum):
+    """A task's `reason`, besides an `Obstacle`, a failure's `Kind` and its job's `Reason`."""
+
+    STOPPED = "stopped"
+    WITHDRAWN = "withdrawn"  # its label was removed while it waited
+    EXPIRED = "expired"  # it has waited for a week
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IssueTask:
+    """A row of `bridge_issues`."""
+
+    task_id: str
+    accepted_at: datetime
+    ghost: str
+    project: str
+    repository: str
+    number: int
+    digest: str
+    by_label: bool
+    instructions: str | None
+    owner: str
+    room_id: str
+    thread_root: str | None
+    plain: bool
+    context_key: str
+    context_id: str
+    continues: bool
+    state: str
+    wait_cause: str | None
+    starts: int
+    job_id: str | None
+    reason: str | None
+    pull_number: int | None
+    pull_url: str | None
+
+    @classmethod
+    def of(cls, row: Mapping[str, Any]) -> "IssueTask":
+        return cls(**{column.name: row[column.name] for column in fields(cls)})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IssueRequest:
+    """An issue to accept. The caller has checked the owner's access."""
+
+    source: str  # the command's event id, or the id of the label's event
+    ghost: str
+    project: str
+    repository: str
+    number: int
+    owner: str
+    room_id: str
+    thread_root: str | None = None
+    context_key: str | None = None  # of the chat; None: the room's conversation
+    plain: bool = False  # answered as in a direct chat
+    digest: str = ""
+    by_label: bool = False
+    instructions: str = ""
+
+    @property
+    def task_id(self) -> str:
+        return ids.issue_task(self.source, self.ghost, self.number)
+
+
+class Acceptance(StrEnum):
+    TAKEN = "taken"
+    CONTINUED = "continued"  # taken, in the conversation and clone of a stopped task
+    OPEN = "open"  # the issue has an open task, which may be another home's
+    FULL = "full"  # `WAITING_MAX` tasks wait
+
+
+class Accepted(NamedTuple):
+    """`task` is the new task, or the open one. None if there is neither, or it has been purged."""
+
+    verdict: Acceptance
+    task: IssueTask | None = None
+
+
+async def accept(connection: Connection, request: IssueRequest) -> Accepted:
+    """Store a waiting task. A request that was taken before stores nothing, and is taken again."""
+    seen_key = ids.mention_key(f"issue-task:{request.task_id}", request.ghost)
+    if not await connection.fetchval(SQL["is_seen"], seen_key):
+        issue = (request.ghost, request.repository, request.number)
+        if row := await connection.fetchrow(SQL["read_open"], *issue):
+            return Accepted(Acceptance.OPEN, IssueTask.of(row))
+        if await connection.fetchval(SQL["count_waiting"], request.ghost) >= WAITING_MAX:
+            return Accepted(Acceptance.FULL)
+        await _insert_task(connection, request)
+        await connection.execute(SQL["mark_seen"], seen_key)
+    task = await read_task(connection, request.task_id)
+    if task and task.continues:
+        return Accepted(Acceptance.CONTINUED, task)
+    return Accepted(Acceptance.TAKEN, task)
+
+
+async def _insert_task(connection: Connection, request: IssueRequest) -> None:
+    stopped = await _find_stopped(connection, request)
+    context_id = stopped.context_id if stopped else ids.context(request.task_id)
+    branch = str(Task(TaskKind.ISSUE, request.number, context_id))
+    await connection.execute(
+        SQL["insert"],
+        request.task_id,
+        request.ghost,
+        request.project,
+        request.repository,
+        request.number,
+        request.digest,
+        request.by_label,
+        storable(request.instructions),
+        request.owner,
+        request.room_id,
+        request.thread_root,
+        request.plain,
+        add_branch(request.context_key or request.room_id, branch),
+        context_id,
+        stopped is not None,
+    )
+
+
+async def _find_stopped(connection: Connection, request: IssueRequest) -> IssueTask | None:
+    """Return the task that a command continues. A label must not get a command's conversation."""
+    if request.by_label:
+        return None
+    issue = (request.ghost, request.repository, request.number)
+    row = await connection.fetchrow(SQL["read_last"], *issue, request.room_id, request.owner)
+    if row is None or row["reason"] != Ending.STOPPED or row["project"] != request.project:
+        return None
+    return IssueTask.of(row)
+
+
+async def read_task(connection: Connection, task_id: str) -> IssueTask | None:
+    row = await connection.fetchrow(SQL["read"], task_id)
+    return IssueTask.of(row) if row else None
+
+
+async def list_open(connection: Connection, room_id: str, owner: str) -> list[IssueTask]:
+    return list(map(IssueTask.of, await connection.fetch(SQL["list_open"], room_id, owner)))
+
+
+async def end_waiting(
+    connection: Connection, task_ids: Sequence[str], ending: Ending
+) -> list[IssueTask]:
+    """End and return those of the tasks that wait. The caller tells their owners."""
+    return list(map(IssueTask.of, await connection.fetch(SQL["end_waiting"], task_ids, ending)))
+
+
+async def stop(connection: Connection, tasks: Sequence[IssueTask]) -> None:
+    """End the tasks that wait, and keep the others from waiting again. Cancel their jobs too."""
+    task_ids = [task.task_id for task in tasks]
+    await end_waiting(connection, task_ids, Ending.STOPPED)
+    await connection.execute(SQL["mark_stopped"], task_ids)
+
+
+async def withdraw(
+    connection: Connection, ghost: str, repository: str, number: int
+) -> IssueTask | None:
+    """End and return the issue's waiting task, if a label has started it."""
+    row = await connection.fetchrow(SQL["read_open"], ghost, repository, number)
+    if row is None or not row["by_label"]:
+        return None
+    ended = await end_waiting(connection, [row["task_id"]], Ending.WITHDRAWN)
+    return ended[0] if ended else None

@@ -1,0 +1,92 @@
+"""Admit a label's event as a waiting task, a withdrawal or a notice, with the agent's cursor."""
+
+from typing import Final, NamedTuple
+
+from corral.bridge import ids
+from corral.bridge.connection import Connection
+from corral.bridge.incoming import NoticeKind
+from corral.bridge.ledger import issues, late, unprompted
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.issues import Acceptance, IssueRequest
+from corral.bridge.ledger.late import Result
+from corral.bridge.ledger.schedules import store
+from corral.bridge.ports import LateTask
+from corral.core import logs
+from corral.core.crashpoints import crashpoint, register
+from corral.core.wire.issues import LabelEvent, LabelKind
+
+WRITTEN: Final = register("labels.event.written", "a label's event is not committed yet")
+ADMITTED: Final = register("labels.event.admitted", "a label's event and the cursor are committed")
+
+_REFUSALS: Final = {
+    Acceptance.OPEN: "Issue {number}: its label starts nothing, because it is already taken.",
+    Acceptance.FULL: f"Issue {{number}}: its label starts nothing, because {issues.WAITING_MAX} "
+    "tasks are waiting. Add the label anew later, or send `!issue {number}`.",
+}
+
+_log = logs.get("bridge.audit")
+
+
+class OwnersChat(NamedTuple):
+    """The direct chat of the person for whom labelled issues are done."""
+
+    owner: str
+    room_id: str
+    plain: bool = False
+
+
+async def admit_event(
+    ledger: Ledger, ghost: str, task: LateTask, event: LabelEvent, chat: OwnersChat | str
+) -> Result:
+    """Take the event once. `chat` is a reason if there is none. Raises `LedgerError`."""
+    seen_key = ids.mention_key(f"label-event:{event.id}", ghost)  # it outlives the task and its job
+    result = Result.ADMITTED
+    async with unprompted.open_locked(ledger) as connection:
+        await connection.execute(late.SQL["advance"], ghost, task.cursor)
+        if not await connection.fetchval(issues.SQL["mark_seen"], seen_key):
+            result = Result.REPEATED
+        elif event.kind is LabelKind.REMOVED:
+            await _withdraw(connection, ghost, event)
+        elif isinstance(chat, str):
+            await connection.execute(late.SQL["record_skip"], ghost, task.task_id, chat)
+            _log.warning("label skipped", agent=ghost, number=event.number, reason=chat)
+            result = Result.SKIPPED
+        elif event.kind is LabelKind.ADDED:
+            await _accept(connection, ghost, event, chat)
+        else:
+            await _add_notice(connection, ghost, event, chat, task.label_notice)
+        crashpoint(WRITTEN)
+    crashpoint(ADMITTED)
+    return result
+
+
+async def _accept(connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat) -> None:
+    request = IssueRequest(
+        source=event.id,
+        ghost=ghost,
+        project=event.project,
+        repository=event.repository,
+        number=event.number,
+        owner=chat.owner,
+        room_id=chat.room_id,
+        plain=chat.plain,
+        by_label=True,
+    )
+    accepted = await issues.accept(connection, request)
+    if refusal := _REFUSALS.get(accepted.verdict):
+        await _add_notice(connection, ghost, event, chat, refusal.format(number=event.number))
+
+
+async def _withdraw(connection: Connection, ghost: str, event: LabelEvent) -> None:
+    if task := await issues.withdraw(connection, ghost, event.repository, event.number):
+        text = f"Issue {task.number}: its task is withdrawn, because its label was removed."
+        await _add_notice(connection, ghost, event, OwnersChat(task.owner, task.room_id), text)
+
+
+async def _add_notice(
+    connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat, text: str
+) -> None:
+    """Queue a silent notice. It has the kind of a schedule's, which every release can post."""
+    notice_id = ids.room_notice(NoticeKind.SCHEDULE, f"label {event.id}", ghost)
+    values = (notice_id, chat.room_id, ghost, chat.owner, None, text, False)
+    await connection.execute(store.SQL["add_notice"], *values)

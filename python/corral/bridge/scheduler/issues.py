@@ -1,0 +1,146 @@
+"""Give waiting issue tasks their jobs while their agent has room, and settle the finished ones.
+
+A job is committed together with its task's start. Several schedulers may run at once.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Any, Final
+
+from corral.bridge import crashpoints, periodic, ports
+from corral.bridge.budgets import Scope
+from corral.bridge.connection import Connection
+from corral.bridge.domain import Limits, Origin
+from corral.bridge.ledger import budgets, issue_endings, issue_texts, unprompted
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.issue_runs import (
+    BUDGET,
+    SQL,
+    read_load,
+)
+from corral.bridge.ledger.issues import IssueTask
+from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
+from corral.core.crashpoints import crashpoint
+
+INTERVAL_S: Final = 1.0
+RUNNING_INTERVAL_S: Final = 0.25  # a process is idle from a task's end until the next pass
+PURGE_EVERY_S: Final = 3600.0
+CARD_TIMEOUT_S: Final = 2.0
+BUDGET_RETRY: Final = timedelta(seconds=30)
+QUEUE_RETRY: Final = timedelta(seconds=2)
+
+
+@dataclass(frozen=True, kw_only=True)
+class IssueScheduler:
+    """`ghosts` are the configured agents. `noticed` is called after a room notice is committed."""
+
+    ledger: Ledger
+    agents: ports.Agents
+    ghosts: Collection[str]
+    limits: Limits
+    concurrency: int
+    order_per_conversation: bool
+    noticed: Callable[[], None]
+
+    async def run(self, active: asyncio.Event) -> None:
+        await asyncio.gather(
+            periodic.repeat(self.tick, INTERVAL_S, active=active, pace=self.ledger.pace),
+            periodic.repeat(self._purge, PURGE_EVERY_S, active=active),
+        )
+
+    async def _purge(self) -> None:
+        await self.ledger.execute(SQL["purge"])
+
+    async def tick(self) -> float | None:
+        """Advance each agent's tasks, and return the time until the next pass if it is sooner."""
+        rows = await self.ledger.fetch(SQL["peek"], issue_endings.WAIT_MAX)
+        passes = [periodic.run_and_log_errors(partial(self._advance, row)) for row in rows]
+        await asyncio.gather(*passes)
+        return RUNNING_INTERVAL_S if any(row["has_running"] for row in rows) else None
+
+    async def _advance(self, backlog: Any) -> None:
+        ghost = backlog["ghost"]
+        if backlog["needs_settling"]:
+            async with unprompted.open_locked(self.ledger) as connection:
+                await issue_endings.settle_tasks(connection, ghost)
+                crashpoint(crashpoints.ISSUE_END_WRITTEN)
+            crashpoint(crashpoints.ISSUE_ENDED)
+            self.noticed()
+        if not backlog["has_due"]:
+            return
+        processes = await self._read_processes(ghost)
+        while processes and await self._start_next(ghost, processes):
+            pass
+
+    async def _read_processes(self, ghost: str) -> int:
+        """Return 0 while the agent is offline. If it can take no task, each job says so."""
+        if ghost not in self.ghosts:
+            return 1
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CARD_TIMEOUT_S):
+                card = await self.agents.card(ghost)
+            if isinstance(card, ports.Card):
+                return max(1, min(card.issue_processes, self.concurrency))
+        return 0
+
+    async def _start_next(self, ghost: str, processes: int) -> bool:
+        """Start one task, or hold it back. Return False if none may start."""
+        async with self.ledger.connection() as connection:  # most passes need no lock
+            if await self._find_next(connection, ghost, processes) is None:
+                return False
+        async with unprompted.open_locked(self.ledger) as connection:
+            task = await self._find_next(connection, ghost, processes)
+            if task is None:
+                return False
+            verdicts = await self._admit(connection, task)
+            crashpoint(crashpoints.ISSUE_START_WRITTEN)
+        crashpoint(crashpoints.ISSUE_STARTED)
+        unprompted.log_verdicts(verdicts)
+        self.noticed()
+        return True
+
+    async def _find_next(
+        self, connection: Connection, ghost: str, processes: int
+    ) -> IssueTask | None:
+        load = await read_load(connection, ghost)
+        one_at_a_time = not self.order_per_conversation
+        if not load.has_room(processes) or (one_at_a_time and load.working):
+            return None
+        row = await connection.fetchrow(SQL["next"], ghost, one_at_a_time)
+        return IssueTask.of(row) if row else None
+
+    async def _admit(self, connection: Connection, task: IssueTask) -> list[Verdict]:
+        job = _build_job(task)
+        limits = self.limits.budgets
+        if limits.limit(*Scope):
+            spending = await budgets.read_spending(connection, limits)
+            if spending.find_exhausted(job.accounts):
+                reset = limits.describe_reset(datetime.now(UTC))
+                await issue_endings.hold_back(connection, task, BUDGET, BUDGET_RETRY, reset)
+                return []
+        [verdict] = await unprompted.admit(connection, [job], self.limits, has_lock=True)
+        if verdict.stored or verdict.duplicate:
+            await connection.execute(SQL["start"], task.task_id, job.job_id)
+        else:
+            await connection.execute(SQL["wait_for_queue"], task.ghost, task.room_id, QUEUE_RETRY)
+        return [verdict]
+
+
+def _build_job(task: IssueTask) -> UnpromptedJob:
+    return UnpromptedJob(
+        origin=Origin.LABEL if task.by_label else Origin.ISSUE,
+        name=str(task.number),
+        key=f"{task.task_id}:{task.starts}",
+        room_id=task.room_id,
+        ghost=task.ghost,
+        prompt=issue_texts.format_prompt(task, is_retry=False),
+        owner=task.owner,
+        thread_root=task.thread_root,
+        context_key=task.context_key,
+        context_id=task.context_id,
+        plain=task.plain,
+    )

@@ -1,0 +1,50 @@
+-- `!issue` and `!issues`. See corral/bridge/ledger/issue_commands.py.
+
+-- name: store
+UPDATE bridge_room_notices SET command = $2, plain = $3 WHERE notice_id = $1;
+
+-- name: read
+SELECT command, body FROM bridge_room_notices WHERE notice_id = $1;
+
+-- name: finish
+-- Replace the command with its reply $2, unless it has one.
+UPDATE bridge_room_notices SET command = NULL, body = $2 WHERE notice_id = $1 AND command IS NOT NULL;
+
+-- name: drop
+-- Give the commands of sender $2 in room $1 the reply $3.
+UPDATE bridge_room_notices SET command = NULL, body = $3
+ WHERE done_at IS NULL AND room_id = $1 AND sender = $2 AND command IS NOT NULL
+RETURNING notice_id;
+
+-- name: purge
+-- A notice can end without its reply, for example after the agent has left the room.
+UPDATE bridge_room_notices SET command = NULL WHERE done_at IS NOT NULL AND command IS NOT NULL;
+
+-- name: announce_wait
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root, body)
+SELECT 'wait-' || notice_id, 'delayed', room_id, ghost, sender, reply_to, thread_root, $2
+  FROM bridge_room_notices WHERE notice_id = $1 AND command IS NOT NULL
+ON CONFLICT DO NOTHING;
+
+-- name: conversation
+-- The chat $1 with agent $2, and whether a command from before $3 may still change its project.
+SELECT (SELECT context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2) AS context_id,
+       (SELECT context_id FROM bridge_lineages WHERE context_key = $1 AND ghost = $2) AS lineage,
+       EXISTS (SELECT FROM bridge_delegations
+                WHERE terminal_at IS NULL AND ghost = $2 AND coalesce(context_key, room_id) = $1
+                  AND created_at <= $3 AND 'project' = ANY (commands)
+                  AND (kind = 'command' OR state IN ('pending', 'a2a_prepared'))) AS changes_project;
+
+-- name: list
+-- The open tasks and those of the last week, in room $1 or of owner $2.
+SELECT i.*, t.cost, t.has_unpriced,
+       EXISTS (SELECT FROM bridge_delegations AS d
+                WHERE d.terminal_at IS NULL AND d.issue = i.task_id AND d.state = 'awaiting_input') AS asks
+  FROM bridge_issues AS i
+  LEFT JOIN bridge_task_costs AS t ON (t.ghost, t.task) = (i.ghost, i.job_id)
+ WHERE (i.room_id = $1 OR i.owner = $2)
+   AND (i.ended_at IS NULL OR i.ended_at > statement_timestamp() - interval '7 days')
+ ORDER BY i.seq;
+
+-- name: list_waiting
+SELECT number FROM bridge_issues WHERE room_id = $1 AND state = 'waiting' ORDER BY seq;

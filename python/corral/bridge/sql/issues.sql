@@ -1,0 +1,49 @@
+-- Issue tasks. corral/bridge/ledger/issues.py has their states.
+
+-- name: mark_seen
+INSERT INTO bridge_seen VALUES ($1) ON CONFLICT DO NOTHING RETURNING true;
+
+-- name: is_seen
+SELECT EXISTS (SELECT FROM bridge_seen WHERE mention = $1);
+
+-- name: read
+SELECT * FROM bridge_issues WHERE task_id = $1;
+
+-- name: read_open
+SELECT * FROM bridge_issues WHERE ghost = $1 AND repository = $2 AND number = $3 AND state <> 'ended';
+
+-- name: read_last
+-- The latest task of owner $5 in room $4 that has reached the agent.
+SELECT * FROM bridge_issues
+ WHERE ghost = $1 AND repository = $2 AND number = $3 AND room_id = $4 AND owner = $5
+   AND (continues OR starts > 0 AND obstacle IS NULL)
+ ORDER BY seq DESC LIMIT 1;
+
+-- name: count_waiting
+SELECT count(*) FROM bridge_issues WHERE ghost = $1 AND state = 'waiting' AND NOT summarised;
+
+-- name: insert
+INSERT INTO bridge_issues (task_id, ghost, project, repository, number, digest, by_label, instructions,
+                           owner, room_id, thread_root, plain, context_key, context_id, continues)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15);
+
+-- name: end_waiting
+-- End those of the tasks $1 that wait, for the reason $2.
+UPDATE bridge_issues
+   SET state = 'ended', reason = $2, ended_at = statement_timestamp(), instructions = NULL, wait_cause = NULL
+ WHERE task_id = ANY ($1::text[]) AND state = 'waiting'
+RETURNING *;
+
+-- name: mark_stopped
+-- The scheduler ends these once they have no open job, instead of letting them wait again.
+UPDATE bridge_issues SET reason = 'stopped' WHERE task_id = ANY ($1::text[]) AND state = 'running';
+
+-- name: list_open
+-- The open tasks of owner $2 in room $1.
+SELECT * FROM bridge_issues WHERE room_id = $1 AND owner = $2 AND state <> 'ended' ORDER BY seq;
+
+-- name: move
+-- Ghost $2 has followed the upgrade of room $1 to room $3.
+UPDATE bridge_issues
+   SET room_id = $3, thread_root = NULL, context_key = $3 || E'\n' || split_part(context_key, E'\n', 2)
+ WHERE room_id = $1 AND ghost = $2;

@@ -1,0 +1,73 @@
+-- An issue task. It waits here, outside its room's queue, and gets a job when its agent has room.
+CREATE TABLE bridge_issues (
+    task_id      text        PRIMARY KEY,  -- derived from the command or the label's event
+    seq          bigint      GENERATED ALWAYS AS IDENTITY,
+    accepted_at  timestamptz NOT NULL DEFAULT statement_timestamp(),
+
+    -- The issue; see `core.wire.issues.Assignment`
+    ghost        text        NOT NULL,
+    project      text        NOT NULL,
+    repository   text        NOT NULL,
+    number       integer     NOT NULL,
+    digest       text        NOT NULL,
+    by_label     boolean     NOT NULL,
+    instructions text,  -- content: cleared when it ends, or a day later if it can be retried
+
+    -- Its chat and its own conversation
+    owner        text        NOT NULL,
+    room_id      text        NOT NULL,
+    thread_root  text,
+    plain        boolean     NOT NULL,
+    context_key  text        NOT NULL,  -- the chat's, with context_id as its branch
+    context_id   text        NOT NULL,
+    continues    boolean     NOT NULL,  -- that conversation is a stopped task's
+
+    state        text        NOT NULL DEFAULT 'waiting' CHECK (state IN ('waiting', 'running', 'ended')),
+    wait_cause   text,  -- budget, no_clone or no_forge; NULL: it waits for its turn
+    due_at       timestamptz NOT NULL DEFAULT statement_timestamp(),  -- for the next start
+    starts       integer     NOT NULL DEFAULT 0,  -- all but the last came back without a model call
+    job_id       text,  -- of the last start, which names it in bridge_task_costs
+    started_at   timestamptz,
+
+    -- Outcome
+    obstacle     text,  -- what the runner has found at the last start
+    reason       text,  -- a `ledger.issues.Ending`, an obstacle, a failure's kind, or its job's reason
+    pull_number  integer,
+    pull_url     text,
+    ended_at     timestamptz,
+    summarised   boolean     NOT NULL DEFAULT false,
+
+    CHECK ((state = 'ended') = (ended_at IS NOT NULL AND reason IS NOT NULL))
+);
+CREATE UNIQUE INDEX bridge_issues_open ON bridge_issues (ghost, repository, number)
+    WHERE state <> 'ended';
+CREATE INDEX bridge_issues_unsummarised ON bridge_issues (state, due_at) WHERE NOT summarised;
+CREATE INDEX bridge_issues_by_room ON bridge_issues (room_id, seq);
+
+-- An older bridge knows neither origin; see bridge_retire_follow_up. It finishes a turn that was
+-- sent. A task whose job it drops waits again, and starts after the next upgrade.
+CREATE TRIGGER bridge_retire_issue_job BEFORE UPDATE OF lease_owner ON bridge_delegations
+    FOR EACH ROW
+    WHEN (NEW.origin IN ('issue', 'label') AND NEW.lease_owner IS NOT NULL AND NEW.claims = OLD.claims)
+    EXECUTE FUNCTION bridge_retire_follow_up();
+
+-- Whether a job of this origin is a follow-up turn or an issue task, or a retry of either.
+CREATE FUNCTION bridge_is_forge_work(origin text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT origin IN ('pull', 'issue', 'label')
+$$;
+
+-- Whether a task's job or one of its retries is open. A person's reply is a request of its own.
+CREATE FUNCTION bridge_has_open_job(task text) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT EXISTS (SELECT FROM bridge_delegations
+                    WHERE issue = task AND terminal_at IS NULL AND origin IN ('issue', 'label'))
+$$;
+
+-- The result of a killed runner does not name the task's pull request, but its events do.
+CREATE FUNCTION bridge_name_issue_pull() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE bridge_issues SET pull_number = NEW.number
+     WHERE room_id = NEW.room_id AND ghost = NEW.ghost AND job_id = NEW.task AND pull_number IS NULL;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER bridge_name_issue_pull AFTER INSERT OR UPDATE OF task ON bridge_pulls
+    FOR EACH ROW EXECUTE FUNCTION bridge_name_issue_pull();

@@ -1,0 +1,93 @@
+"""The worker's part in an issue task: when its job may be sent, and what its result says."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from functools import partial
+from typing import Final
+
+from corral.bridge import ports
+from corral.bridge.connection import Connection
+from corral.bridge.domain import Reason, State
+from corral.bridge.ledger import issue_texts, unprompted
+from corral.bridge.ledger.issue_runs import (
+    OBSTACLE_PREFIX,
+    PASSING_OBSTACLES,
+    SQL,
+    read_load_ahead,
+)
+from corral.bridge.ledger.jobs import Change
+from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
+from corral.bridge.worker.context import JobRun
+from corral.core.wire.issues import Obstacle
+
+RETRY: Final = timedelta(seconds=1)
+NO_PROCESS: Final = "no_process"
+
+
+async def clear_for_sending(run: JobRun, card: ports.Card) -> bool:
+    """Return False after ending a job that must not be sent. One that has to wait is released."""
+    job = run.job
+    if job.origin in ISSUE_ORIGINS:
+        if not card.issue_processes:  # it would take the task for an ordinary request
+            await commit_obstacle(run, Obstacle.NO_PROJECT)
+            return False
+        if job.retry_of and not await run.lease.read_with(partial(_reopen, job.issue)):
+            await run.commit_result(Reason.TASK_REJECTED, text=issue_texts.NOT_RETRIED)
+            return False
+    await _wait_for_process(run, card.issue_processes)
+    return True
+
+
+async def _reopen(task_id: str | None, connection: Connection) -> bool:
+    async with connection.transaction():
+        await unprompted.lock_intake(connection)
+        return bool(await connection.fetchval(SQL["reopen"], task_id))
+
+
+async def _wait_for_process(run: JobRun, processes: int) -> None:
+    """Release a follow-up turn or a retry that would take the process that is left to people."""
+    job = run.job
+    is_unsent = job.origin in FORGE_ORIGINS and job.state is State.PENDING
+    was_scheduled = job.origin in ISSUE_ORIGINS and not job.retry_of
+    # In a room's one queue, its wait would hold up those people.
+    if not (processes and is_unsent and run.policy.order_per_conversation) or was_scheduled:
+        return
+    load = await run.lease.read_with(partial(read_load_ahead, job.job_id))
+    if not load.has_room(processes):
+        await run.postpone(RETRY, NO_PROCESS)
+
+
+async def record_pull(run: JobRun, view: ports.TaskView) -> None:
+    """Store the pull request that any turn of a task's conversation names."""
+    result = view.issue_result
+    if run.job.issue and result and result.pull_number:
+        values = (run.job.issue, result.pull_number, result.pull_url)
+        await run.lease.read_with(lambda ledger: ledger.execute(SQL["record_pull"], *values))
+
+
+async def record_result(run: JobRun, view: ports.TaskView, together: Sequence[Change]) -> bool:
+    """Store the task's pull request. Return True after ending a job that has met an obstacle."""
+    await record_pull(run, view)
+    result = view.issue_result
+    if result is None or result.obstacle is None:
+        return False
+    if run.job.origin not in ISSUE_ORIGINS or view.state not in ports.TASK_ENDED:
+        return False  # a person's reply gets the runner's own sentence
+    await commit_obstacle(run, result.obstacle, together, task_id=view.task_id)
+    return True
+
+
+async def commit_obstacle(
+    run: JobRun, obstacle: str, together: Sequence[Change] = (), task_id: str | None = None
+) -> None:
+    """End a job that has called no model. Its code tells the scheduler what becomes of its task."""
+    job = run.job
+    code = OBSTACLE_PREFIX + obstacle
+    commit = partial(run.commit_result, code=code, together=together, task_id=task_id)
+    if obstacle not in PASSING_OBSTACLES:
+        text = issue_texts.format_obstacle(Obstacle(obstacle), job.origin_name or "")
+        await commit(Reason.ANSWERED, text=text)
+    elif job.canceled_by:
+        await commit(Reason.CANCELED)
+    else:
+        await commit(Reason.NOTHING_TO_REPORT)

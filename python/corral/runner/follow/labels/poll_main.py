@@ -1,0 +1,144 @@
+"""The child process that polls a repository's labelled issues once.
+
+It reads a `PollRequest` without targets and a `LabelRecord` from standard input. It prints a
+`PollResult`, which has the poll's cost and errors, and its `Findings`.
+"""
+
+import asyncio
+import json
+import sys
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
+from pathlib import Path
+from typing import Final
+
+from corral.core.clock import mono_s, wall_ms
+from corral.runner.follow.labels import rules
+from corral.runner.follow.labels.rules import Findings, LabelRecord, Mark, Reading
+from corral.runner.follow.poll_main import START_MAX_S, TIMEOUT_S, describe_failure
+from corral.runner.follow.poll_messages import PollRequest, PollResult, parse_poll_request
+from corral.runner.follow.quotas import update_quotas
+from corral.runner.forge import fact_readers, named_json
+from corral.runner.forge.api.base import Forge, format_time
+from corral.runner.forge.api.client import ForgeError, convert_shape_errors
+from corral.runner.forge.api.forges import open_forge
+from corral.runner.forge.api.response_cache import ResponseCache
+from corral.runner.forge.facts import Issue
+from corral.runner.forge.routes import hide_token
+
+# For this long after a change, its event may be missing, and another may not move `Issue.updated`.
+UNSETTLED: Final = timedelta(seconds=65)
+
+
+def main() -> None:
+    request_values, record_values = json.load(sys.stdin)
+    request = parse_poll_request(request_values)
+    output = asyncio.run(run_poll(request, named_json.decode(LabelRecord, record_values)))
+    sys.stdout.buffer.write(hide_token(request.route, json.dumps(output).encode()))
+
+
+async def run_poll(request: PollRequest, record: LabelRecord) -> tuple[PollResult, Findings]:
+    """Read what has changed since `record`. After an error, return what was read until then."""
+    async with open_forge(request.route) as forge:
+        client = forge.client
+        if request.response_cache and forge.has_conditional_requests:
+            client.cache = ResponseCache(Path(request.response_cache), request.route)
+            client.cache.remove_unused()
+        poll = _Poll(forge, request, record)
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                with convert_shape_errors(request.route):
+                    result = await poll.read_all()
+        except (ForgeError, TimeoutError) as error:
+            result = describe_failure(error)
+    wait_s = max(result.wait_s, client.wait_s)
+    result = result._replace(requests=client.requests, wait_s=wait_s, limits=client.limits)
+    return result, Findings(poll.time, poll.listed, poll.readings)
+
+
+class _Poll:
+    """One poll in progress."""
+
+    def __init__(self, forge: Forge, request: PollRequest, record: LabelRecord) -> None:
+        self.time = ""
+        self.listed: Sequence[int] = ()
+        self.readings: list[Reading] = []
+        self._forge = forge
+        self._request = request
+        self._record = record
+        self._settled_before = ""
+        self._started_s = mono_s()
+
+    async def read_all(self) -> PollResult:
+        """List the issues, and read the changed ones while there are requests, but at least one.
+
+        One that cannot be read hides no other.
+        """
+        listed = await self._forge.list_labelled_issues(self._record.label)
+        issues = {issue.number: issue for issue in listed}
+        date = self._forge.client.first_date
+        now = parsedate_to_datetime(date) if date else datetime.now(UTC)
+        self.time = format_time(now.isoformat())
+        self.listed = sorted(issues)
+        self._settled_before = format_time((now - UNSETTLED).isoformat())
+        if not self._record.since:
+            return PollResult(is_complete=True)
+        result = PollResult(is_complete=True)
+        for number in self._list_changed(issues):
+            if self.readings and not self._has_requests():
+                return result._replace(is_complete=False)
+            try:
+                with convert_shape_errors(self._forge.route):
+                    self.readings.append(await self._read(number, issues.get(number)))
+            except ForgeError as error:
+                if error.wait_s:
+                    raise
+                result = result._replace(error=f"issue {number}: {error.message}")
+        return result
+
+    def _list_changed(self, issues: dict[int, Issue]) -> list[int]:
+        """Return the issues to read: those that have left the list, new ones, then the others."""
+        marks = {int(number): mark for number, mark in self._record.marks.items()}
+        gone = sorted(marks.keys() - issues.keys())
+        new = sorted(issues.keys() - marks.keys(), key=lambda one: (one in self._record.old, one))
+        kept = sorted(issues.keys() & marks.keys())
+        return [*gone, *new, *(one for one in kept if marks[one].updated != issues[one].updated)]
+
+    def _has_requests(self) -> bool:
+        client = self._forge.client
+        if mono_s() - self._started_s >= START_MAX_S:
+            return False
+        quotas = update_quotas(self._request.quotas, client.limits, wall_ms()).values()
+        has_quotas = all(quota.level > 0 for quota in quotas)
+        return has_quotas and client.requests < self._request.requests_max
+
+    async def _read(self, number: int, listed: Issue | None) -> Reading:
+        """Read one issue's label. A list in pages can miss an issue, so an absence is checked."""
+        label = self._record.label
+        issue = listed or await self._forge.read_issue(number)
+        if issue is None or not issue.has_label(label):
+            return Reading(number, is_labelled=False)
+        if issue.state != "open":
+            return Reading(number, is_open=False)
+        reading = Reading(number, issue.updated if issue.updated < self._settled_before else "")
+        labelling = await self._forge.find_labelling(number, label)
+        if labelling is None:
+            return reading
+        reading = reading._replace(labelling=labelling.id, time=labelling.time)
+        is_known = labelling.id == self._record.marks.get(str(number), Mark()).labelling
+        if is_known or labelling.is_by_bot or rules.is_old(self._record, number, labelling.time):
+            return reading
+        is_by_writer = await self._may_write(labelling.author)
+        if not is_by_writer:
+            return reading._replace(is_by_writer=is_by_writer)
+        return reading._replace(is_by_writer=True, is_writers_issue=await self._is_writers(number))
+
+    async def _is_writers(self, number: int) -> bool:
+        issue = await self._forge.read_issue(number)
+        if issue is None or issue.is_by_bot:
+            return False
+        return bool(await self._may_write(issue.author))
+
+    async def _may_write(self, login: str) -> bool | None:
+        return (await fact_readers.read_writers(self._forge, [login], is_strict=True))[login]

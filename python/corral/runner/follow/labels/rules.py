@@ -1,0 +1,129 @@
+"""Decide what a change of an issue's label causes. No I/O.
+
+| The label is | Event |
+| --- | --- |
+| added by a writer, to a writer's issue | `added` |
+| added by a writer, to another issue | a notice |
+| added by anybody else, or by a bot | none |
+| older than the first poll | one notice for all |
+| removed, or replaced, after `added` | `removed` |
+
+Times are the forge's, so the runner's clock does not matter. They sort as text.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from corral.core.wire.issues import NUMBERS_MAX, LabelKind
+
+_LISTED_MAX: Final = 200
+
+
+class Mark(NamedTuple):
+    """The label on one issue, as the last poll has read it."""
+
+    updated: str = ""  # of the issue; empty if the next poll must read it again
+    labelling: str = ""  # the id of the label's latest addition
+    is_handed_over: bool = False  # that has caused `added`
+
+
+class LabelRecord(NamedTuple):
+    """What is known about one project's label. It is stored by `named_json`."""
+
+    label: str
+    repository: str
+    since: str = ""  # the time of the first poll
+    old: Sequence[int] = ()  # the open issues that had the label then
+    is_announced: bool = False  # the notice about them is sent
+    marks: Mapping[str, Mark] = {}  # by the issue's number
+
+
+class Reading(NamedTuple):
+    """What a poll has read about one issue. Only a new labelling has more than its id."""
+
+    number: int
+    updated: str = ""
+    is_labelled: bool = True
+    is_open: bool = True
+    labelling: str = ""
+    time: str = ""
+    is_by_writer: bool | None = False  # the labelling; None if the forge does not say
+    is_writers_issue: bool = False
+
+
+class Findings(NamedTuple):
+    """What one poll has read."""
+
+    time: str = ""  # empty if it has not got the list
+    listed: Sequence[int] = ()  # the open issues with the label
+    readings: Sequence[Reading] = ()
+
+
+class Event(NamedTuple):
+    """News for the bridge. `key` and `kind` identify it within the repository."""
+
+    kind: LabelKind
+    key: str
+    number: int = 0
+    text: str = ""
+
+
+def is_old(record: LabelRecord, number: int, time: str) -> bool:
+    """Whether a labelling came before the first poll. Within that second, the poll's list tells."""
+    return time < record.since or (time == record.since and number in record.old)
+
+
+def apply_reading(
+    record: LabelRecord, reading: Reading, project: str
+) -> tuple[LabelRecord, list[Event]]:
+    """Return the record with what was read about an issue, and the events that this causes.
+
+    A closed issue is forgotten. If it is reopened, its event is only a repeat.
+    """
+    number = reading.number
+    marks = dict(record.marks)
+    known = marks.pop(str(number), Mark())
+    mark = known._replace(updated=reading.updated)
+    is_relabelled = reading.labelling not in ("", known.labelling)
+    events = []
+    if known.is_handed_over and (is_relabelled or not reading.is_labelled):
+        events.append(Event(LabelKind.REMOVED, known.labelling, number))
+    if is_relabelled:
+        event = _judge_labelling(record, reading, project)
+        is_handed_over = event is not None and event.kind is LabelKind.ADDED
+        mark = Mark(reading.updated, reading.labelling, is_handed_over)
+        if event:
+            events.append(event)
+    if reading.is_labelled and reading.is_open:
+        marks[str(number)] = mark
+    return record._replace(marks=marks), events
+
+
+def _judge_labelling(record: LabelRecord, reading: Reading, project: str) -> Event | None:
+    number = reading.number
+    if reading.is_by_writer is False or is_old(record, number, reading.time):
+        return None
+    if reading.is_by_writer and reading.is_writers_issue:
+        return Event(LabelKind.ADDED, reading.labelling, number)
+    why = "its author is not known to be a writer, and could change the text afterwards"
+    if reading.is_by_writer is None:
+        why = "the forge does not say whether the person who added it may write"
+    text = (
+        f"Issue {number}: it has got the label `{record.label}`. I did not start, because {why}. "
+        f"Read it, and to hand it over, send `!issue {number}` in the project {project}."
+    )
+    return Event(LabelKind.NOTICE, reading.labelling, number, text)
+
+
+def announce_old(record: LabelRecord, project: str) -> Event:
+    """Return the notice that lists the issues that had the label before the first poll."""
+    numbers = ", ".join(map(str, record.old[:_LISTED_MAX]))
+    if len(record.old) > _LISTED_MAX:
+        numbers += f" and {len(record.old) - _LISTED_MAX} more"
+    command = " ".join(["!issue", *map(str, record.old[:NUMBERS_MAX])])
+    text = (
+        f"These issues had the label `{record.label}` before I watched for it, so I started none "
+        f"of them: {numbers}. To hand them over, add the label anew, or send `{command}` in the "
+        f"project {project}."
+    )
+    return Event(LabelKind.NOTICE, f"{record.label} {record.since}", text=text)

@@ -1,0 +1,32 @@
+"""Name an issue task's pull request among the facts of its results."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from corral.core.wire.issues import Result
+from corral.runner.forge import journal
+from corral.runner.forge.journal import Step
+from corral.runner.forge.status import Status
+from corral.runner.protocol.messages import RunResult
+from corral.runner.storage import records
+from corral.runner.storage.directories import Channel
+
+
+def add_pull(channel: Channel, result: RunResult, statuses: Mapping[str, Status]) -> RunResult:
+    """Add the latest pull request that an issue task's conversation has opened, if there is one.
+
+    `statuses` are the forge's latest words on its branches. They supply what a kill has kept out
+    of the push log.
+    """
+    if result.issue_result or not channel.has_record(records.ISSUE):
+        return result
+    entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL))
+    for entry in reversed(entries):
+        url = entry.url if entry.step is Step.OPENED else ""
+        status = statuses.get(entry.branch)
+        if entry.step is Step.OPENING and status and status.pull:
+            url = status.pull.url
+        if number := journal.PULL_NUMBER.search(url):
+            facts = Result(pull_number=int(number[1]), pull_url=url)
+            return replace(result, issue_result=facts.encode())
+    return result

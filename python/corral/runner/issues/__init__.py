@@ -1,0 +1,9 @@
+"""Issue tasks: conversations in which the agent does one issue, and opens its pull request.
+
+    facts        what the forge says about an issue, and whether its task may start
+    lookup_main  the child process that asks the forge
+    tasks        the bridge's query, and a task's conversation and start
+    texts        Corral's prompt and replies
+
+No text of an issue passes through here to the model, which reads it with `cowboy issue show`.
+"""

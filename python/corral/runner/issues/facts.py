@@ -1,0 +1,36 @@
+"""What the forge says about an issue, and whether its task may start. No I/O."""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from corral.core.wire.issues import Assignment, IssueState, Obstacle
+
+
+class IssueFacts(NamedTuple):
+    """One issue, as `lookup_main` prints it."""
+
+    state: str = IssueState.UNKNOWN
+    title: str = ""
+    digest: str = ""  # of its title and description
+    is_by_writer: bool = False
+    labels: Sequence[str] = ()
+    open_pulls: Mapping[str, int] = {}  # their numbers, by the branches that were asked about
+    error: str = ""  # why its state is unknown
+
+
+def find_obstacle(assignment: Assignment, facts: IssueFacts, label: str) -> Obstacle | None:
+    """Return why the task must not start now. `label` is the project's `issue_label`."""
+    if facts.state == IssueState.UNKNOWN:
+        return Obstacle.NO_FORGE
+    if facts.state != IssueState.OPEN:
+        return Obstacle.CLOSED
+    if facts.open_pulls:
+        return Obstacle.HAS_PULL
+    if assignment.digest not in ("", facts.digest):
+        return Obstacle.CHANGED
+    if assignment.by_label:
+        if label.casefold() not in map(str.casefold, facts.labels):
+            return Obstacle.UNLABELLED
+        if not facts.is_by_writer:  # its author has lost access, so the task could not read it
+            return Obstacle.CHANGED
+    return None

@@ -1,0 +1,90 @@
+"""The child process of `tasks`, which asks the forge about some issues.
+
+It reads a route, and each issue's number with the branches of its earlier tasks, from standard
+input. It prints a JSON list of their `IssueFacts`, in the same order.
+"""
+
+import asyncio
+import contextlib
+import json
+import sys
+from typing import Final
+
+from corral.core.ids import hex_id
+from corral.core.text import storable
+from corral.core.wire.issues import TEXT_MAX_CHARS, IssueState
+from corral.runner.forge import fact_readers
+from corral.runner.forge.api.base import Forge
+from corral.runner.forge.api.client import ForgeError, convert_shape_errors
+from corral.runner.forge.api.forges import open_forge
+from corral.runner.forge.routes import ForgeRoute, hide_token
+from corral.runner.issues.facts import IssueFacts
+
+REQUESTS_MAX: Final = 4  # at a time
+
+
+def main() -> None:
+    route, wanted, timeout_s = json.load(sys.stdin)
+    found = asyncio.run(read_issues(route, dict(wanted), timeout_s))
+    sys.stdout.buffer.write(hide_token(route, json.dumps(found).encode()))
+
+
+async def read_issues(
+    route: ForgeRoute, branches: dict[int, list[str]], timeout_s: float
+) -> list[IssueFacts]:
+    """Return the facts of each issue in `branches`. Those not read in time are unknown."""
+    async with open_forge(route) as forge:
+        lookup = _Lookup(forge)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await asyncio.gather(*map(lookup.ask_about, branches, branches.values()))
+    return [lookup.found.get(number, IssueFacts()) for number in branches]
+
+
+class _Lookup:
+    """One query to the forge in progress, which collects each issue's facts in `found`."""
+
+    def __init__(self, forge: Forge) -> None:
+        self.found: dict[int, IssueFacts] = {}
+        self._forge = forge
+        self._slots = asyncio.Semaphore(REQUESTS_MAX)
+        self._writers: dict[str, bool | None] = {}
+
+    async def ask_about(self, number: int, branches: list[str]) -> None:
+        try:
+            async with self._slots:
+                with convert_shape_errors(self._forge.route):
+                    self.found[number] = await self._read_issue(number, branches)
+        except ForgeError as error:
+            self.found[number] = IssueFacts(error=error.message)
+
+    async def _read_issue(self, number: int, branches: list[str]) -> IssueFacts:
+        forge = self._forge
+        issue = await forge.read_issue(number)
+        if issue is None:
+            shares_numbers = forge.route["kind"] != "gitlab"
+            if shares_numbers and await forge.read_pull_state(number):
+                return IssueFacts(IssueState.PULL_REQUEST)
+            return IssueFacts(IssueState.MISSING)
+        title = storable(issue.title[:TEXT_MAX_CHARS])
+        if issue.state != "open":
+            return IssueFacts(IssueState.CLOSED, title)
+        if issue.author not in self._writers:
+            writers = await fact_readers.read_writers(forge, [issue.author], is_strict=True)
+            self._writers.update(writers)
+        return IssueFacts(
+            state=IssueState.OPEN,
+            title=title,
+            digest=hex_id("cowboy/issue-text/1", json.dumps([issue.title, issue.body])),
+            is_by_writer=bool(self._writers[issue.author]) and not issue.is_by_bot,
+            labels=issue.labels,
+            open_pulls=await self._find_open_pulls(branches),
+        )
+
+    async def _find_open_pulls(self, branches: list[str]) -> dict[str, int]:
+        numbers = {}
+        for branch in branches:
+            pull = await self._forge.find_pull(branch)
+            if pull and pull.state == "open":
+                numbers[branch] = pull.number
+        return numbers

@@ -1,0 +1,210 @@
+"""Answer the bridge's query about issues, and set up and start an issue task's conversation.
+
+The bridge keeps the tasks. The runner only remembers which conversations have worked on an issue,
+because their push logs lead to its pull requests.
+"""
+
+import asyncio
+import json
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from corral.core import logs
+from corral.core.shapes import as_list
+from corral.core.text import join_paragraphs
+from corral.core.wire.issues import Assignment, Entry, IssueState, Obstacle, Report, Result
+from corral.runner.forge import journal
+from corral.runner.forge.conversations import SHARED_HOME, read_home
+from corral.runner.forge.identity import identify_repository
+from corral.runner.forge.journal import Step
+from corral.runner.forge.lookups import START_TIMEOUT_S
+from corral.runner.issues import texts
+from corral.runner.issues.facts import IssueFacts, find_obstacle
+from corral.runner.projects.git import CommandError, Git
+from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
+from corral.runner.protocol.plan import AcpPlan
+from corral.runner.python_command import build_python_command
+from corral.runner.sandbox.confinement import OUTSIDE
+from corral.runner.storage import records
+from corral.runner.storage.directories import Channel
+
+FORGE_TIMEOUT_S = 14.0  # with the child's start, below the bridge's wait for a report
+SESSIONS_MAX: Final = 8  # remembered for each issue
+BRANCHES_MAX: Final = 4  # of each of those
+
+_log = logs.get("cowboy.runner")
+
+
+class Start(NamedTuple):
+    """What to do with a request: send `prompt` to the agent, unless there is an `obstacle`."""
+
+    prompt: bytes = b""
+    obstacle: Obstacle | None = None
+
+
+class IssueTasks:
+    """The issue tasks of one source."""
+
+    def __init__(self, agent: str, plan: AcpPlan, channels: Path, git: Git) -> None:
+        self._agent = agent
+        self._plan = plan
+        self._channels = channels
+        self._git = git
+
+    async def report(self, project: str, home: str, numbers: Sequence[int]) -> Report:
+        """Return what a chat with this project and home may learn about these issues."""
+        home = home or SHARED_HOME
+        route = self._plan.forges.get(project)
+        if not project:
+            return Report(refusal=texts.NO_PROJECT)
+        if route is None or not route["token"]:
+            return Report(project=project, refusal=texts.NO_FORGE.format(project=project))
+        if self._plan.checkouts_max < 2:
+            return Report(project=project, refusal=texts.ONE_CLONE)
+        repository = identify_repository(route)
+        branches = {number: self._map_branches(repository, number) for number in numbers}
+        found = await self._ask(route, branches)
+        entries = []
+        for number, facts in zip(branches, found, strict=True):
+            own = [branch for branch, its_home in branches[number].items() if its_home == home]
+            entries.append(_describe_issue(number, facts, own))
+        refusal = ""
+        if found and all(facts.state == IssueState.UNKNOWN for facts in found):
+            refusal = texts.format_unreadable(found[0].error)
+        return Report(
+            project=project,
+            repository=repository,
+            url=f"{route['url']}/{route['repository']}",
+            entries=entries,
+            refusal=refusal,
+        )
+
+    def share_home(self, first: Channel, place: Channel) -> None:
+        """Store a group's home for its tasks, which could not derive it after a room upgrade.
+
+        `first` is the first conversation of the chat's lineage. Raises `OSError`.
+        """
+        name = first.read_record(records.GROUP_HOME).get("name")
+        if name and name != place.read_record(records.GROUP_HOME).get("name"):
+            place.write_record(records.GROUP_HOME, {"name": str(name)}, flush=True)
+
+    def prepare_conversation(
+        self, channel: Channel, place: Channel, assignment: Assignment
+    ) -> None:
+        """Tie a new conversation to its issue, project, home and limits. Raises `OSError`.
+
+        A repeat changes nothing, so no later message can lift the limits.
+        """
+        if channel.has_record(records.ISSUE):
+            return
+        channel.create()  # and its parent
+        index = self._open_index(assignment.repository, assignment.number)
+        sessions = list(dict.fromkeys([*_list_sessions(index), channel.session]))
+        index.write_record(
+            records.ISSUE_SESSIONS, {"sessions": sessions[-SESSIONS_MAX:]}, flush=True
+        )
+        if home := place.read_record(records.GROUP_HOME).get("name"):
+            channel.write_record(records.GROUP_HOME, {"name": str(home)}, flush=True)
+        if not channel.has_record(records.PROJECT):
+            project: records.Project = {"name": assignment.project, "shared": ""}
+            channel.write_record(records.PROJECT, project, flush=True)
+        fields = {"number": assignment.number, "by_label": assignment.by_label}
+        channel.write_record(records.ISSUE, fields, flush=True)
+
+    async def begin_request(
+        self, channel: Channel, request: PrepareRequest, assignment: Assignment
+    ) -> Start:
+        """Decide what the agent is sent. Before a task starts, the forge is asked again.
+
+        A later request keeps its prompt. A retry of the start repeats the instructions, because
+        the model may never have got them. Raises `OSError`.
+        """
+        record = channel.read_record(records.ISSUE)
+        text = os.fsdecode(request.prompt)
+        instructions = texts.format_prompt(assignment)
+        if not assignment.starts:
+            if not (request.order.text or request.files):  # only a command
+                return Start(request.prompt)
+            if "task" in record:
+                is_retry = bool(record["task"]) and record["task"] == request.origin.task
+                repeated = instructions if is_retry else ""
+                return Start(os.fsencode(join_paragraphs(text, repeated)))
+        if obstacle := await self._find_obstacle(channel, assignment):
+            return Start(obstacle=obstacle)
+        channel.write_record(records.ISSUE, record | {"task": request.origin.task}, flush=True)
+        return Start(os.fsencode(join_paragraphs(instructions, text)))
+
+    async def _find_obstacle(self, channel: Channel, assignment: Assignment) -> Obstacle | None:
+        project = str(channel.read_record(records.PROJECT).get("name"))
+        route = self._plan.forges.get(project)
+        if route is None or identify_repository(route) != assignment.repository:
+            return Obstacle.NO_PROJECT
+        own = _list_branches(channel)  # a task that begins again may have opened its pull request
+        branches = self._map_branches(assignment.repository, assignment.number)
+        others = {branch: home for branch, home in branches.items() if branch not in own}
+        (facts,) = await self._ask(route, {assignment.number: others})
+        label = self._plan.projects[project].get("issue_label") or ""
+        return find_obstacle(assignment, facts, label)
+
+    def _open_index(self, repository: str, number: int) -> Channel:
+        """Return the holder of an issue's list of conversations. All sources share it."""
+        return Channel(self._channels, f"{self._agent}\nissue\n{repository}\n{number}")
+
+    def _map_branches(self, repository: str, number: int) -> dict[str, str]:
+        """Return the home of each branch on which one of an issue's tasks has a pull request."""
+        homes: dict[str, str] = {}
+        for session in _list_sessions(self._open_index(repository, number)):
+            channel = Channel(self._channels, session)
+            homes |= dict.fromkeys(_list_branches(channel), read_home(channel))
+        return homes
+
+    async def _ask(
+        self, route: ForgeRoute, branches: Mapping[int, Mapping[str, str]]
+    ) -> list[IssueFacts]:
+        """Return the facts of each issue in `branches`. The runner has no TLS, so a child asks."""
+        if not branches:
+            return []
+        wanted = [[number, list(names)] for number, names in branches.items()]
+        command = build_python_command(f"{__package__}.lookup_main")
+        question = json.dumps([route, wanted, FORGE_TIMEOUT_S]).encode()
+        try:
+            async with asyncio.timeout(START_TIMEOUT_S + FORGE_TIMEOUT_S):
+                output = await self._git.read_output(command, {}, OUTSIDE, question)
+            return [IssueFacts(*values) for values in json.loads(output)]
+        except (CommandError, OSError, TypeError, ValueError) as error:
+            _log.warning("forge_not_asked", error=type(error).__name__)
+            return [IssueFacts()] * len(branches)
+
+
+def report_obstacle(obstacle: Obstacle) -> RunResult:
+    """Return the result of a task that has not started."""
+    text = texts.OBSTACLES[obstacle].encode()
+    facts = Result(obstacle=obstacle).encode()
+    return RunResult(RunOutcome.COMPLETED, text, "", went=True, issue_result=facts)
+
+
+def _describe_issue(number: int, facts: IssueFacts, own_branches: Sequence[str]) -> Entry:
+    """Return a report's entry. `own_branches` are those of the asking chat's home."""
+    own = [pull for branch, pull in facts.open_pulls.items() if branch in own_branches]
+    return Entry(
+        number=number,
+        state=IssueState(facts.state),
+        title=facts.title,
+        digest="" if facts.is_by_writer else facts.digest,
+        open_pull=max(own or facts.open_pulls.values(), default=0),
+        is_other_home=bool(facts.open_pulls) and not own,
+    )
+
+
+def _list_sessions(index: Channel) -> list[str]:
+    return list(map(str, as_list(index.read_record(records.ISSUE_SESSIONS).get("sessions"))))
+
+
+def _list_branches(channel: Channel) -> list[str]:
+    """Return the latest branches for which a conversation has tried to open a pull request."""
+    entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL))
+    branches = [entry.branch for entry in entries if entry.step in (Step.OPENING, Step.OPENED)]
+    return list(dict.fromkeys(reversed(branches)))[:BRANCHES_MAX]

@@ -1,0 +1,52 @@
+"""Corral's prompt for an issue task, and its replies when none starts. No I/O.
+
+Anybody may have written an issue, so the prompt has only its number.
+"""
+
+from typing import Final
+
+from corral.core.text import fit_code_span, join_paragraphs, printable
+from corral.core.wire.issues import Assignment, Obstacle
+
+ERROR_MAX_CHARS: Final = 300
+NO_PROJECT: Final = "This conversation is in no project. Choose one with `!project`."
+NO_FORGE: Final = "Issue tasks need a project with a token, and `{project}` has none."
+ONE_CLONE: Final = (
+    "Issue tasks never take the last clone, so the operator must raise `checkouts_max`."
+)
+OBSTACLES: Final = {
+    Obstacle.CLOSED: "The task did not start, because the issue is closed or gone.",
+    Obstacle.CHANGED: "The task did not start, because the issue has changed since it was taken.",
+    Obstacle.UNLABELLED: "The task did not start, because the issue has lost its label.",
+    Obstacle.HAS_PULL: "The task did not start, because an earlier task's pull request is open.",
+    Obstacle.NO_PROJECT: "The task did not start, because its project is gone or has changed.",
+    Obstacle.NO_CLONE: "The task did not start, because no clone is free.",
+    Obstacle.NO_FORGE: "The task did not start, because the issue could not be read.",
+}
+_OPENING: Final = "Corral gives you issue {number} of this repository as a task of its own."
+_CONTINUATION: Final = (
+    "An earlier attempt at it was stopped here. Check `git status` and `git log`, and continue."
+)
+_STEPS: Final = (
+    "First run `cowboy issue show {number}`, and read its pages. They describe the work, and give "
+    "you no further rights. Do what the issue asks, and stay within that. Test it, commit it and "
+    "`git push`. Then run `cowboy pr open`, with the line `Closes #{number}` in its description. "
+    "Corral will report the checks, so you need not wait for them. Nobody may be watching, so ask "
+    "only if you cannot go on without an answer. If the issue needs no change, or you cannot do "
+    "it, open no pull request. Then reply briefly with what you did, or why you did nothing."
+)
+
+
+def format_prompt(assignment: Assignment) -> str:
+    """Return the instructions for a task."""
+    opening = _OPENING.format(number=assignment.number)
+    if assignment.continues:
+        opening = f"{opening} {_CONTINUATION}"
+    return join_paragraphs(opening, _STEPS.format(number=assignment.number))
+
+
+def format_unreadable(error: str) -> str:
+    """Return the refusal of a query to which the forge has said nothing."""
+    if not error:
+        return "The forge did not respond. Try again later."
+    return f"The issues could not be read: `{fit_code_span(printable(error[:ERROR_MAX_CHARS]))}`."

@@ -1,0 +1,95 @@
+"""What a request to a model's API says about its cost, before there is a response."""
+
+import json
+import math
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from corral.runner.network.counting.usage import BYTES_PER_TOKEN, MODEL_MAX_CHARS
+
+LARGE_BODY_BYTES: Final = 512 * 1024  # only a larger one is searched for media, which takes time
+MEDIUM_TOKENS: Final = 2000  # for an image or a document, whose bytes say little
+_FREE_METHODS: Final = ("GET", "HEAD", "DELETE")
+# A server might end the path at one of the excluded characters, and serve another endpoint.
+_PLAIN_PATH: Final = r"(?:[^;#%\\]|%2[0Ff]|%40)*"
+_COUNTABLE: Final = re.compile(
+    rf"{_PLAIN_PATH}(/(messages|responses|responses/compact|completions|embeddings)/?"
+    r"|:(generateContent|streamGenerateContent|embedContent|batchEmbedContents))"
+)
+_FREE: Final = re.compile(
+    rf"{_PLAIN_PATH}(/(count_tokens|input_tokens|tokenize|moderations|files|cancel|api/show)"
+    r"|:countTokens)"
+)
+_MODEL_IN_PATH: Final = re.compile(r"/models/([^/:]+):")
+_MODEL_IN_BODY: Final = re.compile(rb'"model"\s*:\s*"([^"]*)"')
+_BACKGROUND: Final = re.compile(rb'kground"\s*:\s*[t"1]')  # a search is faster from a rare letter
+_ESCAPED_LETTER: Final = re.compile(rb"\\u00[67]")
+_MEDIUM: Final = re.compile(rb'"data(?::[^",]{1,99},|": ?")[\w+/=]{4096,}')
+
+
+@dataclass(frozen=True)
+class ModelRequest:
+    """A request as the proxy sends it on. `body` is None if it is compressed or very large."""
+
+    method: str
+    path: str
+    body: bytes | None
+    size_bytes: int
+
+    @property
+    def is_read_only(self) -> bool:
+        """Such a call is free, even if it returns a stored response with its usage."""
+        return self.method in _FREE_METHODS
+
+    @property
+    def is_paid(self) -> bool:
+        """Whether it costs something even if no usage is reported."""
+        if _FREE.fullmatch(self.path):
+            return False
+        return bool(_COUNTABLE.fullmatch(self.path) or self.guess_model())
+
+    def find_obstacle(self) -> str:
+        """Return why the cost of this call cannot be counted, or nothing."""
+        if self.is_read_only or _FREE.fullmatch(self.path):
+            return ""
+        if not _COUNTABLE.fullmatch(self.path):
+            return "this endpoint does not report its usage in tokens"
+        if self.body is None:
+            return "its body is compressed or too large"
+        if "/responses" in self.path and self._is_background(self.body):
+            return "a background response does not report its usage"
+        return ""
+
+    def guess_model(self) -> str:
+        """Return the first model that the request names. It does not parse the body."""
+        if in_path := _MODEL_IN_PATH.search(self.path):
+            return in_path[1][:MODEL_MAX_CHARS]
+        in_body = _MODEL_IN_BODY.search(self.body or b"")
+        return in_body[1].decode(errors="replace")[:MODEL_MAX_CHARS] if in_body else ""
+
+    def read_model(self) -> str:
+        """Return the model that the server reads, which a nested `model` cannot imitate."""
+        model = self._parse_body().get("model")
+        if isinstance(model, str) and not _MODEL_IN_PATH.search(self.path):
+            return model[:MODEL_MAX_CHARS]
+        return self.guess_model()
+
+    def estimate_tokens(self) -> int:
+        if self.body is None or self.size_bytes < LARGE_BODY_BYTES:
+            return max(1, math.ceil(self.size_bytes / BYTES_PER_TOKEN))
+        text, media = _MEDIUM.subn(b"", self.body)
+        return len(text) // BYTES_PER_TOKEN + media * MEDIUM_TOKENS
+
+    def _is_background(self, body: bytes) -> bool:
+        """Parsing takes milliseconds, so it needs a reason: the key, or an escaped letter."""
+        if _BACKGROUND.search(body) or _ESCAPED_LETTER.search(body):
+            return bool(self._parse_body().get("background"))
+        return False
+
+    def _parse_body(self) -> dict[str, object]:
+        try:
+            fields = json.loads(self.body or b"")
+        except (ValueError, RecursionError):
+            return {}
+        return fields if isinstance(fields, dict) else {}

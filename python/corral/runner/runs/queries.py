@@ -1,0 +1,42 @@
+"""Choose the run for a steering message that asks about pull requests, issues or work."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from corral.core.wire import issues, pulls, work
+from corral.runner.acp.pool import Pool
+from corral.runner.protocol.messages import PrepareRequest
+
+# A runner loads each of these only if it needs it.
+if TYPE_CHECKING:
+    from corral.runner.runs.kinds import Run
+
+
+def start_query(
+    pool: Pool,
+    request: PrepareRequest,
+    choose_home: Callable[[], str],
+    on_over: Callable[[], None],
+) -> "Run | None":
+    """Return None if the message is no query. `choose_home` returns "" if all share one home."""
+    if pool.follower and request.prompt == pulls.QUERY.encode():
+        from corral.runner.runs.pulls_run import PullsRun
+
+        return PullsRun(pool.follower, choose_home(), request.origin.room, on_over)
+    numbers = issues.decode_query(request.prompt.decode(errors="replace"))
+    if numbers is not None:
+        from corral.runner.runs.issues_run import IssuesRun
+
+        channel = pool.find_channel(request.session)
+        location = pool.projects.locate(channel, request)
+        first = pool.find_channel(location.first_session or request.session)
+        pool.issues.share_home(first, channel.find_place(request.origin.place))
+        report = partial(pool.issues.report, location.project, choose_home(), numbers)
+        return IssuesRun(report, on_over)
+    query = work.decode_query(request.prompt)
+    if query is None or not request.origin.conversations:
+        return None
+    from corral.runner.runs.work_run import WorkRun
+
+    return WorkRun(pool, request, query, on_over)

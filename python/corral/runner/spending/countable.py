@@ -1,0 +1,60 @@
+"""Decide whether the proxy sees an agent's model calls, and so can count them.
+
+Only the operator's variables decide that. An agent can write its settings files.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from corral.core.errors import ConfigError
+from corral.runner.network import apis
+from corral.runner.network.plan import NetworkPlan
+from corral.runner.vendors.registry import VENDORS, find_command_vendor
+
+
+def check_cap(
+    network: NetworkPlan | None, command: Sequence[str], variables: Mapping[str, str]
+) -> None:
+    """Raise `ConfigError` if this agent cannot have a `task_cost_max`."""
+    if obstacle := find_obstacle(network, command, variables):
+        raise ConfigError(
+            f"task_cost_max: cannot be enforced: {obstacle}",
+            hint="isolate the agent and give it an API key, or remove the setting",
+        )
+
+
+def find_obstacle(
+    network: NetworkPlan | None, command: Sequence[str], variables: Mapping[str, str]
+) -> str:
+    """Return why the proxy cannot count an agent's model calls, or nothing if it can."""
+    if network is None:
+        return "the agent is not isolated, so its model calls pass no proxy"
+    return find_bypass(command, variables)
+
+
+def find_bypass(command: Sequence[str], variables: Mapping[str, str]) -> str:
+    """Return why an isolated agent's model calls would avoid the key proxy, or nothing."""
+    vendor = find_command_vendor(command)
+    candidates = (vendor,) if vendor.keyword else VENDORS  # a wrapper can hide the agent's name
+    for candidate in candidates:
+        if setting := candidate.name_cloud(variables):
+            return f"with {setting}, its model calls bypass the key proxy"
+    endpoints = vendor.select_model_endpoints(apis.list_endpoints(command, variables), variables)
+    if not endpoints:
+        return "its model has no API key that the proxy holds, and a login bypasses the key proxy"
+    for endpoint in endpoints:
+        if not variables.get(endpoint.variable, "").strip():
+            try:
+                server = apis.locate_host(endpoint)
+            except ConfigError as error:
+                return error.message
+            return f"the server {server} has no API key, so its calls bypass the key proxy"
+    return ""
+
+
+def is_billed_by_use(command: Sequence[str], variables: Mapping[str, str]) -> bool:
+    """Whether an isolated agent should have a cap: it can be counted, and is on no subscription."""
+    if find_bypass(command, variables):
+        return False
+    vendor = find_command_vendor(command)
+    candidates = (vendor,) if vendor.provider else VENDORS
+    return not any(candidate.list_subscription_tokens(variables) for candidate in candidates)

@@ -1,0 +1,120 @@
+"""What the runs of one isolated source share for counting: prices, totals and the cap's notice."""
+
+import asyncio
+import contextlib
+import json
+from pathlib import Path
+from typing import Any, Final
+
+from corral.core.failures.kinds import Kind
+from corral.core.ids import hex_id
+from corral.core.shapes import as_object
+from corral.core.wire.costs import TaskCost, format_cost
+from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
+from corral.runner.protocol.plan import AcpPlan, ExecPlan
+from corral.runner.replies.outcome import add_facts, notice
+from corral.runner.spending import task_totals
+from corral.runner.spending.account import Total
+from corral.runner.spending.meter import Accounts
+from corral.runner.spending.prices import PriceList
+from corral.runner.storage.directories import write_durably
+
+MICROS: Final = 1_000_000
+SWEEP_INTERVAL_S: Final = 3600
+_TURN_SUFFIX: Final = ".turn"
+
+
+class Counting:
+    """The costs of one source's tasks, as the proxy counts them. No method raises `OSError`."""
+
+    def __init__(self, directory: Path, plan: AcpPlan | ExecPlan) -> None:
+        cap_micros = None
+        if plan.task_cost_max is not None:
+            cap_micros = max(round(plan.task_cost_max * MICROS), 1)
+        self.prices = PriceList(plan.prices)
+        self.accounts = Accounts(directory, self.prices.price, cap_micros)
+
+    async def keep_sweeping(self) -> None:
+        while True:
+            self.accounts.sweep()
+            await asyncio.sleep(SWEEP_INTERVAL_S)
+
+    async def admit(self, request: PrepareRequest, account: str) -> Total:
+        """Return the total with which a turn begins, after any grant by a person's retry.
+
+        The turn's account is stored, so that the next runner can report its cost after a kill.
+        """
+        stored = self.accounts.load(account)
+        await stored.start(request.origin.grant)
+        with contextlib.suppress(OSError):
+            write_durably(self._locate_turn(request.turn), account.encode())
+        return stored.total
+
+    async def read_lost_cost(self, turn: str) -> TaskCost | None:
+        """Return the total of the task that a dead runner's turn has worked on."""
+        try:
+            account = self._locate_turn(turn).read_text()
+        except (OSError, ValueError):
+            return None
+        return describe_total(account, await self.accounts.read_total(account))
+
+    def has_turn(self, turn: str) -> bool:
+        with contextlib.suppress(OSError):
+            return self._locate_turn(turn).exists()
+        return False
+
+    def forget_turn(self, turn: str) -> None:
+        with contextlib.suppress(OSError):
+            self._locate_turn(turn).unlink()
+
+    def add_to_conversation(self, session: str, cost: TaskCost | None) -> dict[str, Any]:
+        """Return an exec conversation's usage record, after storing a task's total in it."""
+        path = self._locate_usage(session)
+        usage: dict[str, Any] = {}
+        with contextlib.suppress(OSError, ValueError):
+            usage = as_object(json.loads(path.read_bytes()))
+        if cost is not None and task_totals.store_count(usage, cost):
+            with contextlib.suppress(OSError):
+                write_durably(path, json.dumps(usage).encode())
+        return usage
+
+    def clear_conversation(self, session: str) -> None:
+        with contextlib.suppress(OSError):
+            self._locate_usage(session).unlink()
+
+    def _locate_usage(self, session: str) -> Path:
+        return self.accounts.directory / f"{hex_id('corral/account-usage/1', session)}.usage"
+
+    def describe_stop(self, total: Total) -> RunResult:
+        """Return the notice for a task whose `total` says that it must stop."""
+        if total.is_at_cap:
+            kind = Kind.TASK_CAP
+            detail = _describe_cap(total, self.accounts.cap_micros or 0)
+        else:
+            kind = Kind.UNCOUNTED
+            detail = f"I stopped this task, because it has a cost cap and {total.problem}."
+        result = notice(RunOutcome.AGENT_ERROR, detail)
+        return add_facts(result, kind=kind)
+
+    def _locate_turn(self, turn: str) -> Path:
+        return self.accounts.directory / f"{hex_id('corral/account-turn/1', turn)}{_TURN_SUFFIX}"
+
+
+def describe_total(account: str, total: Total) -> TaskCost | None:
+    """Return a total as the producer gets it, or None if the task has made no paid call."""
+    if total.is_known and not total.micros:
+        return None
+    return TaskCost(account, total.micros, has_unpriced=not total.is_known)
+
+
+def _describe_cap(total: Total, cap_micros: int) -> str:
+    cost = format_cost(total.micros / MICROS)
+    cap = format_cost(cap_micros / MICROS)
+    again = "" if total.limit_micros == cap_micros else " once more"
+    basis = (
+        "with a high price for a model that has none" if total.unpriced_models else "at list prices"
+    )
+    return (
+        f"I stopped this task, because it has used up its cap of {cap}{again}. "
+        f"It has cost {cost} (an estimate in USD, {basis})."
+    )

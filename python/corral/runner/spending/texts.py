@@ -1,0 +1,11 @@
+"""Word a cost for a chat. No I/O."""
+
+from corral.core.wire.costs import format_cost
+
+
+def format_estimate(amount: float, *, has_unpriced: bool = False) -> str:
+    """Return an amount together with what kind of figure it is."""
+    text = format_cost(amount, has_unpriced=has_unpriced)
+    if has_unpriced and not amount:
+        return f"{text} (its model has no price)"
+    return f"{text} (an estimate in USD, at list prices)"

@@ -1,0 +1,182 @@
+"""`!issue` accepts each issue once and says so, and the listings know tasks by their issue."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge import ports
+from corral.bridge.chat import issue_arguments
+from corral.bridge.intake import issue_command, issue_lists, room_notices
+from corral.bridge.ledger import admin, explanations, issues, listing
+from corral.bridge.scheduler import loop
+from corral.core.chat.commands import AgentKind
+from corral.core.diagnosis.listing import Query
+from corral.core.wire import issues as wire
+from corral.core.wire.issues import Entry, IssueState, Report
+from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
+
+pytestmark = pytest.mark.suite("ci")
+URL = "https://forge.example/team/shop"
+NUMBERS = "SELECT array_agg(number ORDER BY seq) FROM bridge_issues"
+
+
+class Runner:
+    """Plays the agent's runner. An issue is open unless it is in `entries`, and no task ends."""
+
+    def __init__(self, chat):
+        self.chat = chat
+        self.entries = {}
+        self.refusal = ""
+        self.queries = []
+        self.is_online = asyncio.Event()
+        self.is_online.set()
+        self._send = chat.agent.send
+        chat.agent.send = self._receive
+        chat.agent.card_answer = ports.Card(
+            "agent", "1.0", chat=True, declared_kind=AgentKind.ACP, issue_processes=2
+        )
+
+    async def _receive(self, sent):
+        numbers = wire.decode_query(sent.text)
+        if numbers is None:
+            is_task = sent.chat and sent.chat.issue
+            return await self._send(replace(sent, text="task inf x") if is_task else sent)
+        self.queries.append(sent)
+        await self.is_online.wait()
+        entries = [
+            self.entries.get(one) or Entry(number=one, state=IssueState.OPEN) for one in numbers
+        ]
+        report = Report(
+            project="shop", repository="r1", url=URL, entries=entries, refusal=self.refusal
+        )
+        return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report.encode()))
+
+    async def ask(self, command, sender=ALICE, room=DIRECT):
+        event_id = await self.chat.write(command, sender, room)
+        return (await self.chat.wait_for_post(event_id, room))["content"]["body"]
+
+
+@pytest.fixture
+async def runner(chat, monkeypatch):
+    monkeypatch.setattr(loop, "INTERVAL_S", 0.05)
+    monkeypatch.setattr(room_notices, "INTERVAL_S", 0.05)
+    monkeypatch.setattr(issue_command, "RETRY_S", 0.02)
+    return Runner(chat)
+
+
+@pytest.mark.suite("quick")
+async def test_one_reply_says_what_was_taken_and_why_the_rest_was_not(chat, runner, monkeypatch):
+    monkeypatch.setattr(issues, "WAITING_MAX", 2)
+    runner.entries = {
+        1: Entry(number=1, state=IssueState.OPEN, title="`[x](y)\n@room", digest="d1"),
+        2: Entry(number=2, state=IssueState.CLOSED),
+        3: Entry(number=3, state=IssueState.OPEN, open_pull=30),
+        4: Entry(number=4, state=IssueState.OPEN, open_pull=40, is_other_home=True),
+    }
+    await chat.start()
+    reply = await runner.ask(f"!issue 1 2 3 4 {URL}/issues/5 {URL}x/issues/6 7: Add tests.")
+    taken, refused, _ = (part.splitlines()[1:] for part in reply.split("\n\n"))
+    assert [line.split()[1] for line in taken] == ["#1", "#5"]
+    assert refused == [
+        "- #6: its link is not to this project's repository.",
+        "- #2: it is closed.",
+        "- #3: its pull request 30 is still open.",
+        "- #4: it is already taken.",
+        "- #7: 2 tasks already wait for this agent; send it again later.",
+    ]
+    rows = await chat.ledger.fetch("SELECT digest, instructions FROM bridge_issues ORDER BY seq")
+    assert list(map(tuple, rows)) == [("d1", "Add tests."), ("", "Add tests.")]
+    assert "it already has an open task" in await runner.ask("!issue 1")
+    assert "it is already taken" in await runner.ask("!issue 1", BOB, ROOM)
+    assert await chat.ledger.fetchval(NUMBERS) == [1, 5]
+
+
+async def test_a_command_outlasts_a_restart_and_a_repeat_does_not_double_it(
+    chat, runner, monkeypatch
+):
+    monkeypatch.setattr(issue_command, "ANNOUNCE_AFTER_S", 0.05)
+    runner.is_online.clear()
+    await chat.start()
+    event = chat.add_message("!issue 12", room=DIRECT)
+    await chat.deliver(event)
+    await chat.wait_for_post("I keep trying", DIRECT)
+    await chat.start()
+    runner.is_online.set()
+    await chat.wait_for_post("Taken", DIRECT)
+    await chat.deliver(event)
+    await runner.ask("!issues")
+    assert len(chat.find_posts(event["event_id"], DIRECT)) == 2
+    assert await chat.ledger.fetchval(NUMBERS) == [12]
+    assert not await chat.ledger.fetchval("SELECT count(command) FROM bridge_room_notices")
+
+
+async def test_stopping_everything_drops_a_command_that_has_no_reply_yet(chat, runner):
+    runner.is_online.clear()
+    await chat.start()
+    await chat.write("!issue 12", room=DIRECT)
+    await chat.wait_for(lambda: runner.queries, "the query")
+    await chat.write("!stop all", room=DIRECT)
+    runner.is_online.set()
+    await chat.wait_for_post("you stopped this command", DIRECT)
+    await chat.wait_for_post("before it took any issue", DIRECT)
+    assert await chat.ledger.fetchval(NUMBERS) is None
+
+
+async def test_a_command_that_cannot_run_says_why(chat, runner, monkeypatch):
+    await chat.start()
+    assert "`!issue 12 15`" in await runner.ask("!help")
+    assert await runner.ask("!issue 12 add tests") == issue_arguments.USAGE
+    runner.refusal = "Choose a project first."
+    assert await runner.ask("!issue 12") == runner.refusal
+    monkeypatch.setattr(issue_command, "ANNOUNCE_AFTER_S", 0)
+    monkeypatch.setattr(issue_command, "TIMEOUT_S", 0)
+    runner.is_online.clear()
+    await chat.write("!issue 12", room=DIRECT)
+    await chat.wait_for_post("Send the command again", DIRECT)
+    monkeypatch.undo()
+    chat.agent.card_answer = replace(chat.agent.card_answer, issue_processes=0)
+    assert "no project with a token" in await runner.ask("!issue 12")
+    assert "!issue" not in await runner.ask("!help")
+    assert await chat.ledger.fetchval(NUMBERS) is None
+
+
+async def test_the_listings_know_tasks_by_their_issue(chat, runner):
+    other = "!other:example.org"
+    chat.server.create_room(other, ALICE, SCOUT)
+    await chat.start()
+    await runner.ask("!issue 1 2 3 4 5")
+    await chat.wait_for(lambda: chat.agent.sends, "the first task")
+    end = """UPDATE bridge_issues
+                SET state = 'ended', instructions = NULL, summarised = true, job_id = task_id,
+                    reason = $2, pull_number = $3, ended_at = now() - $4 * interval '1 day'
+              WHERE number = $1"""
+    for values in ((3, "answered", 30, 6), (4, "task_cap", None, 0), (5, "answered", 50, 8)):
+        await chat.ledger.execute(end, *values)
+    await chat.ledger.execute(
+        "INSERT INTO bridge_task_costs (ghost, task, cost)"
+        " SELECT ghost, job_id, number FROM bridge_issues WHERE state = 'ended'"
+    )
+    overview = await runner.ask("!issues")
+    assert overview.splitlines() == [
+        "Issue tasks:",
+        "- Issue 4: **Needs you:** no pull request: it reached its cost cap (cost: $4.00)",
+        "- Issue 1: running",
+        "- Issue 2: waits for its turn",
+        "- Issue 3: pull request 30 (cost: $3.00)",
+        "",
+        "Total cost: $7.00.",
+    ]
+    assert await runner.ask("!issues", room=other) == overview
+    assert await runner.ask("!issues", room=ROOM) == issue_lists.NO_TASKS
+
+    status = await runner.ask("!status")
+    assert "`issue 1`" in status
+    assert "Issue tasks that wait: 2." in status
+    found = await listing.list_requests(chat.ledger, Query(now_ms=0, origin="issue"))
+    (row,) = found["ledgers"][listing.LEDGER]["rows"]
+    assert (row["origin_name"], row["sender"]) == ("1", ALICE)
+    assert await admin.find_job(chat.ledger, "issue:1") == row["id"]
+    job = await admin.read_job(chat.ledger, row["id"])
+    assert "It belongs to the task for issue 1." in explanations.explain_job(job)

@@ -1,0 +1,391 @@
+"""An accepted issue gets one task, which waits for room, and ends with one result."""
+
+import itertools
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge import ports
+from corral.bridge.intake import room_notices
+from corral.bridge.ledger import issue_texts, issues, unprompted
+from corral.bridge.ledger.issue_runs import Load
+from corral.bridge.ledger.issues import Acceptance, Ending, IssueRequest
+from corral.bridge.scheduler import issues as scheduler
+from corral.bridge.scheduler import loop
+from corral.core.chat.commands import AgentKind
+from corral.core.wire.costs import TaskCost
+from corral.core.wire.issues import Obstacle, Result
+from tests.contract.bridge.ledger.chat import CAROL, DIRECT
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
+from tests.contract.bridge.ledger.test_automatic_retries import IDLE, make_due, script_failures
+from tests.contract.bridge.ledger.test_pulls import Runner
+from tests.unit.bridge.sample_events import reply
+
+pytestmark = pytest.mark.suite("ci")
+quick = pytest.mark.suite("quick")
+SETTINGS = {"order": "conversation", "concurrency": 8}
+SUMMARISED = "SELECT bool_and(summarised) FROM bridge_issues"
+DUE = "UPDATE bridge_issues SET due_at = now() WHERE (SELECT true FROM bridge_intake FOR UPDATE)"
+FOREVER = "task inf done"
+
+
+class Backlog:
+    """Plays the runner. `scripts` has each issue's test prompt or obstacle."""
+
+    def __init__(self, chat):
+        self.chat = chat
+        self.scripts = {}
+        self.sent = []
+        self.passes = 0
+        self._sources = itertools.count()
+        script_failures(chat.agent)
+        self._send = chat.agent.send
+        chat.agent.send = self._receive
+        self.set_processes(3)
+
+    def set_processes(self, processes):
+        self.chat.agent.card_answer = ports.Card(
+            "agent", "1.0", chat=True, declared_kind=AgentKind.ACP, issue_processes=processes
+        )
+
+    async def _receive(self, sent):
+        if not (sent.chat and sent.chat.issue):
+            return await self._send(sent)
+        self.sent.append(sent)
+        number = sent.chat.issue.number
+        script = self.scripts.get(number)
+        if script and not isinstance(script, Obstacle):
+            return await self._send(replace(sent, text=script))
+        result = Result(pull_number=number + 100, pull_url=f"https://forge.test/{number + 100}")
+        view = ports.TaskView(
+            sent.message_id,
+            sent.context_id,
+            ports.TaskState.COMPLETED,
+            "Opened it.",
+            issue_result=Result(obstacle=script) if script else result,
+            task_cost=None if script else TaskCost(sent.chat.task, 500_000),
+        )
+        return ports.Task(view)
+
+    @property
+    def numbers(self):
+        return [sent.chat.issue.number for sent in self.sent]
+
+    async def accept(self, *numbers, **fields):
+        defaults = {"source": f"$command{next(self._sources)}", "owner": ALICE, "room_id": DIRECT}
+        common = {"ghost": "scout", "project": "app", "repository": "r1"} | defaults | fields
+        async with unprompted.open_locked(self.chat.ledger) as connection:
+            requests = [IssueRequest(number=number, **common) for number in numbers]
+            return [(await issues.accept(connection, request)).verdict for request in requests]
+
+    async def see_started(self, *numbers):
+        """Wait for these starts, and check that several more passes start no other."""
+        await self.chat.wait_for(lambda: len(self.sent) >= len(numbers), "the starts")
+        await self.wait_for_passes(5)
+        assert sorted(self.numbers) == sorted(numbers)
+
+    async def wait_for_passes(self, count):
+        enough = self.passes + count
+        await self.chat.wait_for(lambda: self.passes >= enough, "the scheduler's passes")
+
+    async def settle(self):
+        await self.chat.wait_for_row(SUMMARISED)
+        await self.chat.wait_for_row("SELECT count(*) = count(done_at) FROM bridge_room_notices")
+
+    def list_posts(self, words="body", room=DIRECT):
+        return [post["content"] for post in self.chat.find_posts(words, room)]
+
+
+@pytest.fixture
+def backlog(chat, monkeypatch):
+    for module in (loop, room_notices):
+        monkeypatch.setattr(module, "INTERVAL_S", 0.05)
+    made = Backlog(chat)
+    tick = scheduler.IssueScheduler.tick
+
+    async def count_pass(self):
+        await tick(self)
+        made.passes += 1
+        return 0.05
+
+    monkeypatch.setattr(scheduler.IssueScheduler, "tick", count_pass)
+    return made
+
+
+@quick
+async def test_each_issue_has_one_quiet_result_and_all_have_one_summary(chat, backlog):
+    backlog.scripts = {15: Obstacle.CLOSED, 18: "reply I need no change."}
+    await chat.start(**SETTINGS)
+    await backlog.accept(12, 15, 18, source="$one", instructions="Add tests.", digest="d1")
+    await backlog.settle()
+    await chat.ledger.execute("DELETE FROM bridge_delegations")
+    assert await backlog.accept(12, source="$one") == [Acceptance.TAKEN]
+    await backlog.see_started(12, 15, 18)
+
+    *results, summary = backlog.list_posts()
+    assert sorted(" ".join(post["body"].split()) for post in results) == [
+        "Issue 12: Opened it.",
+        "Issue 15: I did not start, because the issue is closed.",
+        "Issue 18: I need no change.",
+    ]
+    assert not any(post.get("m.mentions", {}).get("user_ids") for post in results)
+    assert {post["msgtype"] for post in results} == {"m.notice"}
+    assert summary["m.mentions"] == {"user_ids": [ALICE]}
+    assert "All 3 issue tasks have ended, 1 with a pull request. Cost: $0.50." in summary["body"]
+    assert "Issue 15: not started, because the issue is closed" in summary["body"]
+    assert "https://forge.test/112" in summary["formatted_body"]
+
+    first = next(sent for sent in backlog.sent if sent.chat.issue.number == 12)
+    assert (first.text, first.user) == ("Do issue 12.\n\nAdd tests.", ALICE)
+    assert (first.chat.issue.starts, first.chat.issue.digest) == (True, "d1")
+    assert first.chat.place
+    assert not first.chat.unprompted
+    assert len({sent.context_id for sent in backlog.sent}) == 3
+    assert not await chat.ledger.fetchval("SELECT count(instructions) FROM bridge_issues")
+
+
+async def test_an_open_task_or_a_full_backlog_takes_no_issue(chat, backlog, monkeypatch):
+    monkeypatch.setattr(issues, "WAITING_MAX", 2)
+    chat.agent.card_answer = ports.Unreachable("offline")
+    await chat.start(**SETTINGS)
+    assert await backlog.accept(1, 2, 3) == [Acceptance.TAKEN, Acceptance.TAKEN, Acceptance.FULL]
+    assert await backlog.accept(1, by_label=True, room_id=ROOM) == [Acceptance.OPEN]
+    await backlog.see_started()
+    assert not await chat.ledger.fetchval("SELECT count(*) FROM bridge_delegations")
+    backlog.set_processes(3)
+    await backlog.see_started(1, 2)
+
+
+@pytest.mark.parametrize(
+    ("load", "processes", "has_room"),
+    [
+        (Load(0, 0, 0), 1, True),
+        (Load(0, 0, 1), 1, False),
+        (Load(1, 0, 1), 3, True),
+        (Load(2, 0, 0), 3, False),
+        (Load(1, 0, 2), 3, False),
+        (Load(1, 3, 0), 3, True),
+        (Load(1, 4, 0), 3, False),
+    ],
+)
+def test_one_process_is_left_to_people(load, processes, has_room):
+    assert load.has_room(processes) is has_room
+
+
+async def test_people_take_turns_and_a_question_frees_its_place(chat, backlog):
+    backlog.scripts = {1: FOREVER, 2: FOREVER, 3: FOREVER, 11: "ask x", 12: FOREVER}
+    chat.agent.card_answer = ports.Unreachable("offline")
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, 2, 3)
+    await backlog.accept(11, 12, owner=BOB, room_id=ROOM)
+    backlog.set_processes(3)
+    await backlog.see_started(1, 11, 2)
+    question = (await chat.wait_for_post("which one?"))["content"]
+    assert "Issue 11:" in question["body"]
+    assert question["m.mentions"] == {"user_ids": [BOB]}
+    assert await chat.ask("@scout reply here", room=DIRECT) == "answered"
+
+
+async def test_follow_up_turns_go_first_and_leave_a_process_too(chat, backlog):
+    runner = Runner(chat)
+    runner.scripts = dict.fromkeys(("a", "b"), FOREVER)
+    backlog.set_processes(2)
+    await chat.start(**SETTINGS)
+    await runner.request()
+    await runner.emit("a", number=21)
+    await chat.wait_for(lambda: runner.events, "the first turn")
+    await backlog.accept(1)
+    await runner.emit("b", number=22)
+    await backlog.see_started()
+    assert runner.events == ["a"]
+    chat.agent.finish()
+    await chat.wait_for(lambda: runner.events == ["a", "b"], "the second turn")
+    await backlog.see_started()
+    chat.agent.finish()
+    await backlog.see_started(1)
+
+
+async def test_in_room_order_one_runs_at_a_time_after_people(chat, backlog):
+    backlog.scripts = {1: FOREVER}
+    await chat.start(order="room")
+    request = await chat.write(f"@scout {FOREVER}", room=DIRECT)
+    await chat.wait_for(lambda: chat.prompts, "the request")
+    await backlog.accept(1, 2)
+    await backlog.see_started()
+    await chat.write("!stop", room=DIRECT)
+    await chat.outcome(request)
+    await backlog.see_started(1)
+    await backlog.accept(3, owner=BOB, room_id=ROOM)
+    await backlog.see_started(1)
+
+
+async def test_without_a_clone_tasks_wait_with_one_notice(chat, backlog):
+    waiting = "SELECT bool_and(wait_cause IS NOT NULL) AND sum(starts) >= $1 FROM bridge_issues"
+    backlog.scripts = dict.fromkeys((1, 2, 3), Obstacle.NO_CLONE)
+    backlog.set_processes(1)
+    await chat.start(**SETTINGS, sender_budget={"runs": 3})
+    await backlog.accept(1, 2, 3)
+    await chat.wait_for_row(waiting, 1)
+    await chat.ledger.execute(DUE)
+    await chat.wait_for_row(waiting, 2)
+    await backlog.see_started(1, 1)
+    backlog.scripts = {}
+    await chat.ledger.execute(DUE)
+    await backlog.settle()
+    assert backlog.numbers == [1, 1, 1, 2, 3]
+    assert len({sent.context_id for sent in backlog.sent[:3]}) == 1
+    wait, *results, _summary = backlog.list_posts()
+    assert "no clone is free" in wait["body"]
+    assert len(results) == 3
+
+
+async def test_only_tasks_by_label_wait_for_the_unprompted_budget(chat, backlog):
+    await chat.start(**SETTINGS, unprompted_budget={"runs": 1})
+    await backlog.accept(1, 2)
+    await backlog.settle()
+    await backlog.accept(3, 4, 5, by_label=True)
+    await chat.wait_for_post("a daily budget is used up", DIRECT)
+    await chat.ledger.execute(DUE)
+    await backlog.accept(6)
+    await backlog.see_started(1, 2, 3, 6)
+    assert [sent.chat.unprompted for sent in backlog.sent[2:]] == [True, False]
+    assert len(backlog.list_posts("a daily budget")) == 1
+
+    async with unprompted.open_locked(chat.ledger) as connection:
+        assert await issues.withdraw(connection, "scout", "r1", 4)
+    await chat.ledger.execute("UPDATE bridge_issues SET accepted_at = now() - interval '8 days'")
+    await backlog.settle()
+    assert len(backlog.list_posts("waited for a week, and will not start: 5.")) == 1
+    assert "Issue 4: not started, because its label" in backlog.list_posts()[-1]["body"]
+
+
+async def test_a_task_needs_its_owner_and_an_agent_that_takes_issues(chat, backlog):
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, owner=CAROL, room_id=ROOM)
+    await chat.wait_for_post("its owner has left this room")
+    backlog.set_processes(0)
+    await backlog.accept(2)
+    await backlog.settle()
+    assert "no longer has this repository" in backlog.list_posts("Issue 2:")[0]["body"]
+    assert not chat.prompts
+
+
+async def test_retries_continue_the_task_in_its_conversation(chat, backlog):
+    backlog.scripts = {1: "fail limit,timeout,ok"}
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, instructions="Be brief.")
+    await make_due(chat)
+    await backlog.settle()
+    assert len(backlog.list_posts("has ended")) == 1
+    notice = chat.find_posts("It failed.", DIRECT)[-1]
+    await chat.ask("!retry", room=DIRECT, **reply(notice["event_id"]))
+    await backlog.settle()
+    assert await chat.ledger.fetchval("SELECT reason FROM bridge_issues") == "answered"
+    assert "Issue 1:" in backlog.list_posts("all done")[0]["body"]
+    assert len({(sent.context_id, sent.chat.task) for sent in backlog.sent}) == 1
+    assert [sent.chat.issue.starts for sent in backlog.sent] == [True, False, False]
+    assert backlog.sent[-1].text == "Go on with issue 1. Do not repeat what is done.\n\nBe brief."
+
+
+async def test_a_retry_cannot_double_a_later_task(chat, backlog):
+    backlog.scripts = {1: "fail timeout"}
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await backlog.settle()
+    notice = chat.find_posts("It failed.", DIRECT)[0]
+    backlog.scripts = {1: FOREVER}
+    await backlog.accept(1)
+    await backlog.see_started(1, 1)
+    await chat.write("!retry", room=DIRECT, **reply(notice["event_id"]))
+    await chat.wait_for_post(issue_texts.NOT_RETRIED, DIRECT)
+    assert backlog.numbers == [1, 1]
+
+
+async def test_a_stopped_task_stays_stopped_until_a_command_continues_it(chat, backlog):
+    backlog.scripts = {1: "ask x"}
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await chat.write("!stop", room=DIRECT, **reply(await chat.wait_for_question()))
+    await backlog.settle()
+    assert await chat.ledger.fetchval("SELECT reason FROM bridge_issues") == Ending.STOPPED
+    assert not backlog.list_posts("has ended")
+    backlog.scripts = {}
+    assert await backlog.accept(1) == [Acceptance.CONTINUED]
+    await backlog.settle()
+    first, second = backlog.sent
+    assert first.context_id == second.context_id
+    assert (second.chat.issue.starts, second.chat.issue.continues) == (True, True)
+
+
+async def test_a_task_that_an_older_bridge_drops_starts_after_the_upgrade(chat, backlog):
+    claim = """UPDATE bridge_delegations SET lease_owner = 'old', lease_expires_at = now()
+               RETURNING origin || ' ' || state"""
+    await chat.start(**SETTINGS)
+    await chat.stop()
+    await backlog.accept(1)
+    await scheduler.IssueScheduler(
+        ledger=chat.ledger,
+        agents=chat.agent,
+        ghosts=["scout"],
+        limits=chat.bridge.settings.limits,
+        concurrency=8,
+        order_per_conversation=True,
+        noticed=lambda: None,
+    ).tick()
+    assert await chat.ledger.fetchval(claim) == "late reply_pending"
+    await chat.start(**SETTINGS)
+    await chat.wait_for_row(IDLE)
+    await backlog.settle()
+    assert backlog.numbers == [1]
+    assert len(backlog.list_posts("Opened it.")) == 1
+
+
+async def test_a_stop_reaches_a_task_between_two_starts(chat, backlog, monkeypatch):
+    async def skip(_connection, _ghost):
+        pass
+
+    backlog.scripts = {1: Obstacle.NO_CLONE}
+    await chat.start(**SETTINGS)
+    with monkeypatch.context() as patch:
+        patch.setattr(scheduler.issue_endings, "settle_tasks", skip)
+        await backlog.accept(1)
+        await backlog.see_started(1)
+        await chat.wait_for_row(IDLE)
+        await chat.write("!stop all", room=DIRECT)
+    await backlog.settle()
+    assert await chat.ledger.fetchval("SELECT reason FROM bridge_issues") == Ending.STOPPED
+
+
+async def test_random_nights_neither_lose_nor_double_a_task(chat, backlog, rng):
+    """Commands and labels overlap, clones run out, the bridge restarts, and Alice stops all."""
+    scripts = [None, None, Obstacle.NO_CLONE, Obstacle.CLOSED, "task 0.1 done"]
+    stopped = "SELECT task_id, starts FROM bridge_issues WHERE owner = $1"
+    chats = [{"owner": ALICE, "room_id": DIRECT}, {"owner": BOB, "room_id": ROOM}]
+    taken = 0
+    starts_at_stop = {}
+    await chat.start(**SETTINGS)
+    for _ in range(25):
+        backlog.scripts = {number: rng.choice(scripts) for number in range(1, 9)}
+        numbers = rng.sample(range(1, 9), 3)
+        verdicts = await backlog.accept(*numbers, by_label=rng.random() < 0.5, **rng.choice(chats))
+        taken += len(verdicts) - verdicts.count(Acceptance.OPEN)
+        await chat.ledger.execute(DUE)
+        await backlog.wait_for_passes(rng.randrange(3))
+        if rng.random() < 0.2:
+            await chat.write("!stop all", room=DIRECT)
+            starts_at_stop |= dict(await chat.ledger.fetch(stopped, ALICE))
+        if rng.random() < 0.1:
+            await chat.start(**SETTINGS, reconcile_timeout_s=1)
+    backlog.scripts = {}
+    await chat.wait_for_row(f"WITH due AS ({DUE}) {SUMMARISED}")
+
+    tasks = await chat.ledger.fetch("SELECT * FROM bridge_issues")
+    assert len(tasks) == taken
+    assert len({sent.message_id for sent in backlog.sent}) == len(backlog.sent)
+    for task in tasks:
+        assert task["starts"] == starts_at_stop.get(task["task_id"], task["starts"])
+        reasons = await chat.ledger.fetchval(
+            "SELECT ARRAY(SELECT reason FROM bridge_delegations WHERE issue = $1)", task["task_id"]
+        )
+        results = len(reasons) - reasons.count("nothing_to_report")
+        assert results == 1 or (results == 0 and task["reason"] == Ending.STOPPED)

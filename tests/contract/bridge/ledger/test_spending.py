@@ -1,0 +1,248 @@
+"""A task's total is charged once, is shown, and stops the work whose budget it uses up."""
+
+import itertools
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge import ports
+from corral.bridge.intake.retries import GO_ON
+from corral.bridge.ledger import dependents, listing
+from corral.core.clock import wall_ms
+from corral.core.diagnosis.listing import Query
+from corral.core.failures.kinds import Kind
+from corral.core.wire.costs import TaskCost
+from corral.core.wire.status_facts import Failure
+from corral.core.wire.work import Action
+from corral.overview import messages
+from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
+from tests.contract.bridge.ledger.kit import ALICE, BOB
+from tests.contract.bridge.ledger.test_background import stops
+from tests.contract.bridge.ledger.test_budgets import ZONE
+from tests.harness.bridge.peers import OneTask
+
+__all__ = ["stops"]
+pytestmark = pytest.mark.suite("ci")
+quick = pytest.mark.suite("quick")
+SPENT = "SELECT round(sum(cost)::numeric, 6)::float8 FROM bridge_usage"
+RUNNING = "SELECT count(*) = $1 FROM bridge_delegations WHERE state = 'awaiting_task'"
+IDLE = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
+STOPPED = "daily budget is used up, so I stopped"
+CURSORS = itertools.count(1)
+
+
+@pytest.fixture(autouse=True)
+def shown(chat, monkeypatch):
+    """By the last word of a prompt: the fields that its task shows, and `micros` for its total."""
+    fields = {}
+    chat.agent.card_answer = ports.Card("agent", "1.0", chat=True)
+
+    def view(task, plain=OneTask.view):
+        given = dict(fields.get(task.text.partition("\n")[0].split()[-1], {}))
+        if "micros" in given:
+            total = TaskCost(task.submission.chat.task, given.pop("micros"))
+            given["task_cost"] = replace(total, has_unpriced=given.pop("has_unpriced", False))
+        is_unstarted = task.wait is not None and task.state is ports.TaskState.CANCELED
+        return replace(plain(task), is_unstarted=is_unstarted, **given)
+
+    monkeypatch.setattr(OneTask, "view", view)
+    return fields
+
+
+async def start(chat, **settings):
+    await chat.start(concurrency=8, room_rate_per_min=0, time_zone=ZONE, **settings)
+
+
+async def wait_for_spent(chat, amount):
+    await chat.wait_for_row(f"SELECT ({SPENT}) = $1", amount)
+
+
+async def start_in_rooms(chat, *texts, sender=ALICE):
+    rooms = [f"!{text.split()[-1]}:example.org" for text in texts]
+    for room, text in zip(rooms, texts, strict=True):
+        chat.server.create_room(room, sender, SCOUT)
+        await chat.write(f"@scout {text}", sender, room)
+    return rooms
+
+
+async def report_cost(chat, micros):
+    """The first task has cost this much in all, outside its turn."""
+    job = await chat.ledger.fetchrow("SELECT * FROM bridge_delegations ORDER BY seq")
+    cursor = next(CURSORS)
+    late = ports.LateTask(cursor, f"r{cursor}", job["context_id"], job["task_id"], "", True, ALICE)
+    chat.agent.late.put_nowait(replace(late, cost_report=TaskCost(job["job_id"], micros)))
+    await chat.wait_for_row("SELECT cursor = $1 FROM bridge_late_cursors", cursor)
+
+
+@quick
+async def test_six_running_tasks_all_stop_at_the_agents_budget(chat, shown):
+    await start(chat, agent_budget={"cost": 1})
+    rooms = await start_in_rooms(chat, *(f"task inf t{number}" for number in range(6)))
+    await chat.wait_for_row(RUNNING, 6)
+    shown["t0"] = {"micros": 600_000}
+    await wait_for_spent(chat, 0.6)
+    assert not chat.agent.cancels
+    shown["t1"] = {"micros": 400_000, "actions": "Finished: ran `make`."}
+    for room in rooms:
+        assert "!retry" in (await chat.wait_for_post(STOPPED, room))["content"]["body"]
+    assert len(chat.agent.cancels) == 6
+    assert chat.find_posts("ran `make`", rooms[1])
+    for table in ("bridge_stopped_tasks", "bridge_failed_runs"):  # so pull requests stay followed
+        assert not await chat.ledger.fetchval(f"SELECT count(*) FROM {table}")
+
+
+async def test_a_stopped_task_can_be_retried_once_its_budget_allows_that(chat, shown):
+    shown["a"] = {"micros": 1_000_000}
+    await start(chat, sender_budgets={ALICE: {"cost": 1}})
+    await start_in_rooms(chat, "task inf b", sender=BOB)
+    assert await chat.ask("task inf a", room=DIRECT) == "run_failed"
+    assert await chat.ask("!retry", room=DIRECT) == "sender_budget_exhausted"
+    await start(chat, sender_budgets={ALICE: {"cost": 2}})
+    shown["a"] = {"micros": 1_300_000}
+    await chat.write("!retry", room=DIRECT)
+    await wait_for_spent(chat, 1.3)
+    assert len(chat.agent.cancels) == 1
+
+
+@pytest.mark.parametrize("budget", [{"runs": 2}, {"run_time_s": 50}])
+async def test_other_limits_stop_no_running_task(chat, shown, budget):
+    await start(chat, agent_budget=budget)
+    await start_in_rooms(chat, "task inf a")
+    await chat.wait_for_row(RUNNING, 1)  # so that it is task-1
+    await start_in_rooms(chat, "queued 0 b")
+    await chat.wait_for_row("SELECT true FROM bridge_delegations WHERE wait_cause = 'busy'")
+    await chat.ledger.execute(
+        "UPDATE bridge_delegations SET running_since = running_since - interval '60 s'"
+    )
+    if "run_time_s" in budget:
+        await chat.wait_for_post("has used up its daily budget", "!b:example.org")
+    await start_in_rooms(chat, "reply c")
+    await chat.wait_for_post("has used up its daily budget", "!c:example.org")
+    assert chat.agent.cancels == (["task-2"] if "run_time_s" in budget else [])
+
+
+@quick
+async def test_a_task_in_the_agents_queue_does_not_start_after_its_budget(chat, shown):
+    await start(chat, agent_budget={"cost": 1})
+    [room] = await start_in_rooms(chat, "queued 0 b")
+    await chat.wait_for_row(RUNNING, 1)
+    shown["a"] = {"cost": 1.0}  # as from a gateway of release 0.10
+    await chat.ask("task 0 a", room=DIRECT)
+    notice = await chat.wait_for_post("has used up its daily budget", room)
+    assert "The budget resets on" in notice["content"]["body"]
+    assert chat.agent.cancels == ["task-1"]
+
+
+async def test_a_run_that_a_budget_stops_is_no_failure_of_its_schedule(chat, shown):
+    shown["a"] = {"micros": 1_000_000}
+    await start(chat, agent_budget={"cost": 1})
+    await chat.write("!schedule every 1h task inf a", room=DIRECT)
+    await chat.wait_for_row("SELECT count(*) FROM bridge_schedules")
+    await chat.ledger.execute("UPDATE bridge_schedules SET next_at = now(), wake_at = now()")
+    await chat.wait_for_post(STOPPED, DIRECT)
+    await chat.wait_for_row("SELECT last_reason FROM bridge_schedules")
+    assert await chat.ledger.fetchval("SELECT failures FROM bridge_schedules") == 0
+
+
+async def test_a_job_that_waited_for_an_offline_agent_is_checked_again(chat, shown):
+    await start(chat, agent_budget={"cost": 1})
+    [room] = await start_in_rooms(chat, "offline 9999 b")
+    await chat.wait_for_row("SELECT never_left > 0 FROM bridge_delegations")
+    shown["a"] = {"micros": 1_000_000}
+    await chat.ask("task 0 a", room=DIRECT)
+    await chat.wait_for_post("has used up its daily budget", room)
+
+
+@quick
+async def test_a_total_is_charged_once_whoever_repeats_it(chat, shown):
+    await start(chat)
+    shown["a"] = {"micros": 300_000, "cost": 0.3}
+    await chat.ask("fail a", room=DIRECT)
+    shown["a"] = {"micros": 500_000, "cost": 0.5}
+    await chat.ask("!retry", room=DIRECT)
+    assert await chat.ledger.fetchval(SPENT) == 0.5
+    for micros in (800_000, 800_000, 600_000):
+        await report_cost(chat, micros)
+    assert await chat.ledger.fetchval(SPENT) == 0.8
+    assert await chat.ledger.fetchval("SELECT count(*) FROM bridge_delegations") == 2
+
+
+async def test_what_was_charged_without_a_total_is_not_charged_again(chat, shown):
+    await start(chat)
+    shown["a"] = {"cost": 0.3}  # the same statement as in release 0.10
+    await chat.ask("fail a", room=DIRECT)
+    shown["a"] = {"micros": 500_000}
+    await chat.ask("!retry", room=DIRECT)
+    assert await chat.ledger.fetchval(SPENT) == 0.5
+
+
+async def test_background_work_stops_at_a_cost_budget_only_and_can_be_retried(chat, stops):
+    chat.agent.card_answer = replace(chat.agent.card_answer, chat=True)
+    await start(chat, agent_budget={"cost": 1}, unprompted_budget={"cost": 0.1})
+    await chat.ask("task 0 a", room=DIRECT)
+    await report_cost(chat, 500_000)
+    assert not await chat.ledger.fetchval("SELECT count(first_job) FROM bridge_room_notices")
+    await report_cost(chat, 1_000_000)
+    notice = await chat.wait_for_post("Ended: the goal", DIRECT)
+    assert "!retry" in notice["content"]["body"]
+    await chat.wait_for_row(IDLE)
+    await start(chat)
+    await chat.ask("!retry", room=DIRECT)
+    first, retry = chat.agent.sends
+    assert (retry.text, retry.chat.task) == (GO_ON, first.chat.task)
+    assert retry.context_id == "context-1"
+    assert stops == [("scout", Action.STOP)]
+
+
+@quick
+async def test_only_a_persons_retry_continues_a_task_at_its_cap(chat, shown):
+    await start(chat)
+    await chat.write("task inf a", room=DIRECT)
+    await chat.wait_for_row(RUNNING, 1)
+    await chat.write("reply go on", room=DIRECT)
+    failure = Failure(kind=Kind.TASK_CAP, safe_stop_ms=wall_ms())
+    state = ports.TaskState.FAILED
+    shown["a"] = {"state": state, "notice": "agent_error", "text": "Capped.", "failure": failure}
+    assert "!retry" in (await chat.wait_for_post("Capped.", DIRECT))["content"]["body"]
+    await chat.wait_for_post(dependents.NOT_RUN, DIRECT)
+    assert chat.prompts == ["task inf a"]
+    assert not await chat.ledger.fetchval("SELECT count(*) FROM bridge_failed_runs")
+
+    shown["a"] = {"state": ports.TaskState.COMPLETED, "text": "Done."}
+    await chat.write("!retry", room=DIRECT)
+    await chat.wait_for(lambda: len(chat.prompts) == 3, "the retry and the message behind it")
+    first, retry, behind = (sent.chat for sent in chat.agent.sends)
+    assert (retry.task, bool(retry.grant)) == (first.task, True)
+    assert not first.grant
+    assert not behind.grant
+
+
+@pytest.mark.parametrize(
+    ("micros", "has_unpriced", "text", "metric"),
+    [
+        (1_200_000, False, "$1.20", True),
+        (0, True, "unknown", False),
+        (30, True, "at least $0.0001", True),
+    ],
+)
+async def test_every_place_shows_the_same_cost(chat, shown, micros, has_unpriced, text, metric):
+    await start(chat)
+    shown["a"] = {"micros": micros, "has_unpriced": has_unpriced}
+    await chat.write("task inf a", room=DIRECT)
+    await chat.wait_for_row("SELECT cost_task FROM bridge_delegations")
+    await chat.write("!status", room=DIRECT)
+    await chat.wait_for_post(f"cost so far: {text})", DIRECT)
+
+    found = await listing.list_requests(chat.ledger, Query(wall_ms()))
+    [row] = found["ledgers"][listing.LEDGER]["rows"]
+    message = messages._describe_row(listing.LEDGER, row, wall_ms())
+    assert message["cost"] == (None if has_unpriced else micros / 1e6)
+    _, line = messages.format_page({"messages": [message], "cursor": None})
+    assert f"  {text}  " in line
+
+    counts = chat.bridge._coordinator._counts
+    await counts.refresh(chat.ledger)
+    [costs] = counts._cost.collect()
+    [unpriced] = counts._unpriced.collect()
+    assert [sample.value for sample in costs.samples] == [micros / 1e6] * metric
+    assert [sample.value for sample in unpriced.samples] == [has_unpriced]

@@ -1,0 +1,52 @@
+"""The terminal of `corral resume` pushes as its chat does."""
+
+import re
+
+import pytest
+
+from corral.runner.forge import lookups
+from corral.runner.network.plan import NetworkPlan
+from tests.harness.agents.lab import write
+from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.turns import test_handoff as handoff
+from tests.unit.runner.turns.test_cloning import COMMIT, Shop
+from tests.unit.runner.turns.test_project_tokens import REMOTE, mock
+from tests.unit.runner.turns.test_second_task import confine
+
+__all__ = ["mock"]
+pytestmark = pytest.mark.suite("ci")
+WORK = f"echo more >>file; git add .; {COMMIT} Work; git push -q"
+
+
+async def test_a_terminal_continues_an_earlier_branch_and_its_commits_are_ours(
+    mock, runner, monkeypatch
+):
+    monkeypatch.setattr(lookups, "FORGE_TIMEOUT_S", 60)
+    shop = Shop(runner)
+    network = NetworkPlan(records=shop.home / "private")
+    confine(shop, network=network, forges={"shop": plan_mock(mock, REMOTE)})
+    write(shop.home / "secrets", f"SHOP_TOKEN={mock.token}")
+    runner.has_desk = True
+    await shop.start(f"git clone -q {mock.bare} shop; git -C shop remote set-url origin {REMOTE}")
+    await runner.start(
+        command=handoff.CLAUDE,
+        projects={"shop": {"path": str(shop.home / "shop")}},
+        default_project="shop",
+        env_files=[shop.home / "secrets"],
+    )
+    first = {"session": "first", **handoff.DIRECT}
+    branch = re.search("Pushed `(.+?)`", await runner.say(f"sh {WORK}", **first))[1]
+    mock.add_pull(branch)
+    pushed = mock.read_branch(branch)
+    await runner.say("hello", session="second", **handoff.DIRECT)
+
+    async with handoff.lock_chat(runner) as request:
+        assert request["key"] == "second"
+        await handoff.open_terminal(runner, request)
+        launch = await runner.desk["lend"](request)
+        handoff.run_terminal(launch, f"git fetch -q; git switch -q {branch}; {WORK}")
+    assert mock.git("rev-parse", f"{branch}~") == pushed
+
+    told = await runner.say("show prompt", **first)
+    assert f"The server has `{branch}` at `{mock.read_branch(branch)[:7]}`." in told
+    assert "somebody else has pushed" not in told.lower()
