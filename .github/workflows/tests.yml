@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.15"]
+        python: ["3.13", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -79,6 +79,18 @@ def check_hiredis() -> None:
     assert reader.gets() == [b"ECHO", b"text"]
 
 
+def check_jsonschema() -> None:
+    from corral.core.errors import UsageError
+    from corral.tamq.agents.mcp_server import check_arguments
+
+    check_arguments("ack", {"message_id": "1"})
+    try:
+        check_arguments("ack", {"message_id": 1})
+    except UsageError:
+        return
+    raise AssertionError("jsonschema took a number for a string")
+
+
 def check_markdown_it_py() -> None:
     from corral.bridge.matrix.markdown import to_html
 

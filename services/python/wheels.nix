@@ -23,8 +23,8 @@
       "pydantic"
     ];
   };
-  # genai-prices imports these two for its updates, which Corral never starts. So nixpkgs' older
-  # idna and anyio will do.
+  # genai-prices and mcp import these two for HTTP clients, which Corral never starts. So nixpkgs'
+  # older idna and anyio will do.
   httpcore2 = {
     version = "2.18.5";
     sha256 = "596b56aa6c2a97119d8dceacb6bc7d0dbcd805ac9414d6aa680723bd8e32e06b";
@@ -47,8 +47,8 @@
     ];
   };
   mautrix = {
-    version = "0.21.1";
-    sha256 = "7685b998eae26f6c5b3a0e010e6dd2d838364009dd7d6319dac804988f4b6823";
+    version = "0.21.2";
+    sha256 = "ef8897bf0c6b35792c539eb893866b77056c641a83b416c3095fbd4030c35cd8";
     needs = [
       "aiohttp"
       "attrs"
@@ -56,16 +56,16 @@
     ];
   };
   mcp = {
-    version = "1.30.0";
-    sha256 = "666edb5009503e1047c9d60346a756f94b261f05cc2625f23d41c728ffc484d0";
+    version = "2.4.1";
+    sha256 = "172d0b4eca9ec477363d66482792d4f94fffed40d63983403bf4ed9d179f0681";
     needs = [
       "anyio"
       "cryptography"
-      "httpx"
-      "httpx-sse"
+      "httpx2"
       "jsonschema"
+      "mcp-types"
+      "opentelemetry-api"
       "pydantic"
-      "pydantic-settings"
       "pyjwt"
       "python-multipart"
       "sse-starlette"
@@ -75,14 +75,22 @@
       "uvicorn"
     ];
   };
+  mcp-types = {
+    version = "2.4.1";
+    sha256 = "7de6ba58ee5448a5609e7b78781c84bea90d6dbf624eaee0f62ff1adc8be8f3a";
+    needs = [
+      "pydantic"
+      "typing-extensions"
+    ];
+  };
   pyte = {
     version = "0.8.2";
     sha256 = "85db42a35798a5aafa96ac4d8da78b090b2c933248819157fc0e6f78876a0135";
     needs = [ "wcwidth" ];
   };
   redis = {
-    version = "8.1.0";
-    sha256 = "a4fe1aac3d3b3cc791d4b3d5931c5a956045dc951ee74d1c913ee3ac4d2ee9fb";
+    version = "8.2.1";
+    sha256 = "950fa56fe0e16d12f82ab793875f7516dcb3d0d42151accbdfed5a8775c971b1";
   };
   structlog = {
     version = "26.1.0";
@@ -96,10 +104,6 @@
     version = "0.10.0";
     # A compiled library has one wheel for each Python and processor.
     compiled = {
-      "3.11".aarch64 = "db8ebeec785fafa6ac91a85567fb8694866703a99efa58772eabc690aa17dc92";
-      "3.11".x86_64 = "83a496685f356f5ffd5d0e7716f8318d639907d7c0c513e1e0d0103223fa5feb";
-      "3.12".aarch64 = "b11f50b9049a5750a41d849227912c48df63d3a56174f5708c416d0f7854c9cf";
-      "3.12".x86_64 = "937a3b9d8fae1c9c7cc5bcf1f78212a8a0e28362f719790f6b95bc909e84b37c";
       "3.13".aarch64 = "291f85fe5f273e8a8cdc39ef343fdee382940e23e27b0f329419616f9e128c32";
       "3.13".x86_64 = "83d68ff5419962cf2b573ed98ab86d9dbc1914d3a251f967351c6915bf1ee651";
       "3.14".aarch64 = "558afdb4326b812d41f60327ffe439177a39ebe57d33d8f07cd7e5b9066fce5f";

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from corral.core.settings import load
 from corral.cowboy.config import SourceConfig, parse_sources
@@ -58,7 +58,6 @@ __all__ = [
     "only_answer",
 ]
 
-T = TypeVar("T")
 
 TIMEOUT_S = 20.0
 LOG_TAIL_BYTES = 4_000
@@ -256,7 +255,7 @@ class House(Streams):
 
     # ------------------------------------------------------------ waiting
 
-    async def until_async(
+    async def until_async[T](
         self, condition: Callable[[], Awaitable[T]], what: str, timeout_s: float = TIMEOUT_S
     ) -> T:
         async def ask() -> T:
@@ -265,7 +264,9 @@ class House(Streams):
 
         return await wait.until_async(ask, timeout_s, what)
 
-    async def until(self, condition: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S) -> T:
+    async def until[T](
+        self, condition: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S
+    ) -> T:
         async def ask() -> T:
             return condition()
 

@@ -51,15 +51,7 @@ def test_sslrootcert_system_requires_tls_a_trusted_ca_and_the_name(reachable, mo
             uses_tls(url.replace(LOOPBACK, "localhost"))
 
 
-async def test_a_redis_ca_without_key_usage_is_named(reachable, monkeypatch):
-    create_default_context = ssl.create_default_context
-
-    def create_strict_context(**options):  # the default from Python 3.13 on
-        context = create_default_context(**options)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", create_strict_context)
+async def test_a_redis_ca_without_key_usage_is_named(reachable):
     port, tls = free_port(), certificates(reachable / "tls", ca_options="")
     settings = {"bind": LOOPBACK, "tls-port": port, **tls}
     ca_file = tls["tls-ca-cert-file"]

@@ -21,7 +21,7 @@ def prefix(name: str, *packages: str) -> Path:
     folder = Path(f"{environment}-npm").resolve() / f"{name}-{digest}"
     with locked(folder.with_suffix(".lock")):
         if not (folder / "installed").exists():
-            assert shutil.which("npm"), "npm is missing: install Node.js 20 or newer"
+            assert shutil.which("npm"), "npm is missing: install Node.js 26"
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
             options = ["--no-audit", "--no-fund", "--before", PUBLISHED_BEFORE, "--prefix", folder]

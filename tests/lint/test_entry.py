@@ -94,7 +94,7 @@ def test_an_unsuitable_interpreter_is_named() -> None:
     assert corral_entry("setup", env=env) == (
         69,
         "",
-        "corral: CORRAL_PYTHON=/bin/false is not Python 3.11 to 3.15 with venv\n",
+        "corral: CORRAL_PYTHON=/bin/false is not Python 3.13 to 3.15 with venv\n",
     )
 
 

@@ -46,17 +46,17 @@ def pick(default, changed=""):
 
 
 @pytest.mark.parametrize(
-    ("default", "picked"), [("3.12", "3.12"), ("3.14", "3.14"), ("3.15", "3.15"), ("3.16", "3.14")]
+    ("default", "picked"), [("3.13", "3.13"), ("3.14", "3.14"), ("3.15", "3.15"), ("3.16", "3.14")]
 )
 def test_the_default_python_is_used_if_it_has_wheels(default, picked):
-    wheels = dict.fromkeys(("chardet", "genai_prices", "tinytag"), "none")
+    wheels = dict.fromkeys(("chardet", "genai_prices", "mautrix", "mcp", "tinytag"), "none")
     wheels["vodozemac"] = f"cp{picked.replace('.', '')}"
     assert pick(default) == {"python": picked, "wheels": wheels}
 
 
 def test_a_wheel_replaces_each_library_that_is_old_new_broken_or_removed():
     changed = """
-      mautrix.version = "0.20.8"; mcp.version = "2.0.0"; redis.disabled = true;
+      mautrix.version = "0.20.8"; mcp.version = "3.0.0"; redis.disabled = true;
       pyte.meta.broken = true; cronsim.version = throw "removed";
     """
     assert set(pick("3.14", changed)["wheels"]) == {
@@ -67,7 +67,10 @@ def test_a_wheel_replaces_each_library_that_is_old_new_broken_or_removed():
 
 @pytest.mark.parametrize(
     ("added", "wheels"),
-    [("", ["httpx2", "httpcore2"]), ('httpx2 = packages.httpx // { version = "2.3"; };', [])],
+    [
+        ("", {"httpx2", "httpcore2", "mcp_types"}),
+        ('httpx2 = packages.httpx // { version = "2.3"; };', {"mcp_types"}),
+    ],
 )
 def test_a_wheel_gets_further_wheels_only_where_nixpkgs_lacks_them(added, wheels):
     text = f"""
@@ -82,7 +85,7 @@ def test_a_wheel_gets_further_wheels_only_where_nixpkgs_lacks_them(added, wheels
       in
       lib.concatMap below (lib.filter (one: one ? src) libraries.all)
     """
-    assert hosts.one("[ ]", text) == wheels
+    assert set(hosts.one("[ ]", text)) == wheels
 
 
 def read_package(attribute):

@@ -3,13 +3,12 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from corral.bridge.errors import LedgerError
 from corral.core import logs
 from corral.core.backoff import Backoff
 
-T = TypeVar("T")
 REST_MAX_S: Final = 300.0
 
 _log = logs.get("bridge.periodic")
@@ -78,7 +77,7 @@ async def retry(action: Callable[[], Awaitable[bool]], backoff: Backoff) -> None
         await asyncio.sleep(backoff.next_s())
 
 
-async def run_and_log_errors(action: Callable[[], Awaitable[T]]) -> T | None:
+async def run_and_log_errors[T](action: Callable[[], Awaitable[T]]) -> T | None:
     """Return the action's result, or None if it failed."""
     try:
         return await action()

@@ -8,7 +8,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, Final, NoReturn, TypeVar
+from typing import Any, ClassVar, Final, NoReturn
 
 import click
 
@@ -18,8 +18,6 @@ EXIT_UNHEALTHY: Final = 1
 EXIT_USAGE: Final = 64
 EXIT_INTERNAL: Final = 70
 EXIT_INTERRUPTED: Final = 130
-
-CommandT = TypeVar("CommandT", bound=Callable[..., Any])
 
 
 @dataclass
@@ -127,7 +125,7 @@ log_level_option = click.option(
 )
 
 
-def json_option(command: CommandT) -> CommandT:
+def json_option[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
     """Add `--json`. The option is eager, so that it also applies to usage errors."""
 
     def set_format(context: click.Context, _: click.Parameter, value: bool) -> None:

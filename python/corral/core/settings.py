@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, Final, TypeVar, get_args
+from typing import Annotated, Any, Final, get_args
 
 from pydantic import BeforeValidator, SecretStr, ValidationError, ValidationInfo, field_validator
 from pydantic.fields import FieldInfo
@@ -32,8 +32,6 @@ from corral.core import files
 from corral.core.errors import ConfigError
 
 FILE_MAX_BYTES: Final = files.FILE_MAX_BYTES
-
-Settings = TypeVar("Settings", bound="ServiceSettings")
 
 
 def _file_mode(value: object) -> int:
@@ -95,7 +93,7 @@ class ServiceSettings(BaseSettings):
         )
 
 
-def load(cls: type[Settings], **overrides: Any) -> Settings:
+def load[Settings: "ServiceSettings"](cls: type[Settings], **overrides: Any) -> Settings:
     """Read the settings. Overrides that are `None` are ignored.
 
     Raises `ConfigError` for a missing, invalid or unknown value, or an unreadable file. The message

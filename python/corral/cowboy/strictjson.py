@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from pydantic import TypeAdapter, ValidationError
 from pydantic_core import ErrorDetails
@@ -18,7 +18,6 @@ from pydantic_core import ErrorDetails
 from corral.core import files
 from corral.core.errors import ConfigError
 
-ModelT = TypeVar("ModelT")
 KeyPath = tuple[str, ...]
 
 _PLAIN_KEY = re.compile(r"[!-~]+\Z")
@@ -72,7 +71,7 @@ def read_text(path: Path, *, max_bytes: int) -> str:
         raise RefusedError([Problem(str(path), error.problem)], hint=error.hint) from None
 
 
-def parse(model: type[ModelT], text: str, *, unions: Collection[KeyPath] = ()) -> ModelT:
+def parse[ModelT](model: type[ModelT], text: str, *, unions: Collection[KeyPath] = ()) -> ModelT:
     """Validate JSON text as a model or a dataclass. Raises RefusedError with all problems.
 
     `unions` are the paths ("*" for any key) of tagged unions. The tag appears in the validator's

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import TYPE_CHECKING, Self, TypeAlias
+from typing import TYPE_CHECKING, Self
 
 from corral.core.http.limits import HttpLimits
 from corral.gateway.addresses import ListenAddress
@@ -13,7 +13,7 @@ from corral.gateway.redis_connection import Stream
 if TYPE_CHECKING:
     from corral.gateway.settings import GatewaySettings
 
-Settings: TypeAlias = "GatewaySettings | PlainSettings"
+type Settings = "GatewaySettings | PlainSettings"
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from corral.core import logs
 from corral.core.clock import Clock, SystemClock
@@ -23,7 +23,6 @@ from corral.gateway.domain import Answer, Delivery, Limits, Send, State, Task
 from corral.gateway.metrics import TaskCounts, count_tasks
 from corral.gateway.store import Caller, Page, TaskFilter
 
-T = TypeVar("T")
 _LATE = ""  # in place of a task id: the followers of all late output
 
 _log = logs.get(__name__)
@@ -144,7 +143,7 @@ class Gateway:
 
     async def follow(
         self, caller: Caller, task_id: str, past_question: bool = False
-    ) -> AsyncGenerator[Task, None]:
+    ) -> AsyncGenerator[Task]:
         """Yield the task now and after each change, until it finishes or asks a question.
 
         With `past_question`, a question that is already open does not end the iteration.
@@ -283,7 +282,7 @@ class Gateway:
 
     # ---- commits -------------------------------------------------------------------------
 
-    async def _commit(
+    async def _commit[T](
         self,
         write: Callable[[sqlite3.Connection], T],
         point: str,

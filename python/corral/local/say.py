@@ -41,8 +41,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     add = parser.add_mutually_exclusive_group().add_argument
     add("--plain", action="store_true", help="print only the final reply")
     add("--json", action="store_true", help="print the outcome and the reply as JSON")
-    # Before Python 3.13, intermixed parsing loses `--`.
-    given = parser.parse_args(argv) if "--" in argv else parser.parse_intermixed_args(argv)
+    given = parser.parse_intermixed_args(argv)
     if "-" in (*given.text, given.answer):
         piped = sys.stdin.buffer.read().decode(errors="replace")
         given.text = [piped if word == "-" else word for word in given.text]

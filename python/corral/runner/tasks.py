@@ -1,12 +1,10 @@
 """Report exceptions of background tasks immediately."""
 
 import asyncio
-from typing import Any, TypeVar
-
-_Result = TypeVar("_Result")
+from typing import Any
 
 
-def report_errors(task: asyncio.Task[_Result]) -> asyncio.Task[_Result]:
+def report_errors[Result](task: asyncio.Task[Result]) -> asyncio.Task[Result]:
     """Pass the task's exception to the loop's handler immediately. Return the task."""
     task.add_done_callback(_check)
     return task

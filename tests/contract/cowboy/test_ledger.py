@@ -12,7 +12,7 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -37,8 +37,6 @@ from corral.cowboy.engine.store import (
 )
 from corral.cowboy.turn import Guard, Turn
 
-T = TypeVar("T")
-
 AGENT = "scout"
 NOW_MS = 1_700_000_000_000
 MIGRATIONS = migrations("corral.cowboy")
@@ -62,7 +60,7 @@ class Bench:
     rows: RowCounter
     source: SourceLedger
 
-    async def do(
+    async def do[T](
         self, action: Callable[[SourceLedger], T], source: SourceLedger | None = None
     ) -> T:
         """In a transaction of its own."""

@@ -35,7 +35,7 @@ async def test_the_server_accepts_only_valid_requests_during_a_prompt(tmp_path):
         async with stdio_client(server, log) as streams, ClientSession(*streams) as session:
 
             async def is_refused(name="schedule", **changes):
-                return (await session.call_tool(name, request | changes)).isError
+                return (await session.call_tool(name, request | changes)).is_error
 
             await session.initialize()
             assert len((await session.list_tools()).tools) == 4

@@ -30,9 +30,7 @@ WAIT_S = 180.0
 
 
 def find_paths(folder, pattern):
-    """Like `Path.rglob`, which in Python 3.11 fails if a running program removes a folder."""
-    paths = (Path(top, name) for top, folders, files in os.walk(folder) for name in folders + files)
-    return [path for path in paths if path.relative_to(folder).match(pattern)]
+    return list(Path(folder).rglob(pattern))
 
 
 @dataclass

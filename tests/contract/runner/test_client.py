@@ -5,7 +5,6 @@ import contextlib
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -29,8 +28,6 @@ from tests.unit.runner.runner_host import (
     prepare_request,
     shell,
 )
-
-E = TypeVar("E", bound=RunnerEvent)
 
 
 class Seen:
@@ -57,7 +54,7 @@ class Seen:
         await until_true(lambda: len(self.links) >= count, WAIT_S, f"{count} changes")
         return self.links[count - 1]
 
-    async def event(self, kind: type[E]) -> E:
+    async def event[E: RunnerEvent](self, kind: type[E]) -> E:
         await until_true(lambda: self.events, WAIT_S, kind.__name__)
         event = self.events.pop(0)
         assert isinstance(event, kind)

@@ -20,13 +20,13 @@ async def connected(process, socket):
 
 async def call(session, tool, **arguments):
     result = await session.call_tool(tool, arguments)
-    assert not result.isError, result.content
+    assert not result.is_error, result.content
     return json.loads(result.content[0].text)
 
 
 async def refusal(session, tool, **arguments):
     result = await session.call_tool(tool, arguments)
-    assert result.isError
+    assert result.is_error
     return result.content[0].text
 
 

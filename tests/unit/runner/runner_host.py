@@ -10,7 +10,6 @@ import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from corral.core.errors import StorageError
 from corral.local.servers.wait import until
@@ -41,8 +40,6 @@ from tests.unit.runner.launch import Launch, Program
 WAIT_S = 30.0
 AGENT = "scout"
 LEDGER = "6f9b2c54-3f0e-4a1e-9d57-0d8b8f3c9a11"
-
-E = TypeVar("E", bound=Event)
 
 
 def shell(script: str) -> tuple[str, ...]:
@@ -104,12 +101,12 @@ class Daemon:
             self._events.extend(protocol.decode_event(line) for line in self._frames.feed(data))
         return self._events.pop(0)
 
-    def expect(self, kind: type[E]) -> E:
+    def expect[E: Event](self, kind: type[E]) -> E:
         event = self.next()
         assert isinstance(event, kind), event
         return event
 
-    def skip_to(self, kind: type[E]) -> E:
+    def skip_to[E: Event](self, kind: type[E]) -> E:
         """The next event of this kind; others before it are passed over."""
         while not isinstance(event := self.next(), kind):
             assert event is not None

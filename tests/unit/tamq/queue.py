@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from corral.core.clock import ManualClock
 from corral.core.errors import UsageError
@@ -36,8 +36,6 @@ from corral.tamq.terminal.base import (
     Wake,
 )
 from tests.unit.later import later
-
-T = TypeVar("T")
 
 PEER = Peer(os.getuid(), 4242)
 READY = Readiness(Ready.READY, "ready")
@@ -116,11 +114,11 @@ class Counting(SqliteWriter):
 
     asked = 0
 
-    async def submit(self, fn: Callable[[sqlite3.Connection], T]) -> T:
+    async def submit[T](self, fn: Callable[[sqlite3.Connection], T]) -> T:
         self.asked += 1
         return await super().submit(fn)
 
-    def ask(
+    def ask[T](
         self,
         fn: Callable[[sqlite3.Connection], T],
         call: Callable[[T | None, BaseException | None], None],

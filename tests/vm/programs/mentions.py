@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from corral.demo.checker.evidence import sha
 from corral.demo.checker.mentions import DIGEST_CHARS, collect_replies
@@ -27,8 +27,6 @@ MENTIONED = "mentioned"
 ROOMS = "rooms"
 PERSON = "person"
 SETUP_TIMEOUT_S = 300.0
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -153,7 +151,7 @@ async def history(person: Person) -> dict[str, list[dict[str, Any]]]:
     return {fact["room_id"]: await person.history(fact["room_id"]) for fact in record.lines(ROOMS)}
 
 
-async def _insist(ask: Callable[[], Awaitable[T]], what: str) -> T:
+async def _insist[T](ask: Callable[[], Awaitable[T]], what: str) -> T:
     async def once() -> T | None:
         return await unless_down(ask())
 

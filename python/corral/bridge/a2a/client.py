@@ -9,7 +9,7 @@ import asyncio
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from corral.bridge.a2a import card as cards
 from corral.bridge.a2a import errors, requests, responses
@@ -29,7 +29,6 @@ ON_LOOP_MAX_BYTES: Final = 64 * 1024  # a larger response is parsed in a thread
 CARD_FRESH_S: Final = 300.0
 CARD_MAX_BYTES: Final = 1024 * 1024
 
-Result = TypeVar("Result")
 _UNDERSTOOD: Final = frozenset({Kind.GONE, Kind.NOT_CANCELABLE})  # errors that confirm the version
 _NO_CONNECTION: Final = NoResponse(errors.CONNECT_TIMEOUT_CODE, left=False)
 _JSON: Final = {"Content-Type": "application/json", "Accept": "application/json"}
@@ -156,7 +155,7 @@ class RpcClient:
 
     # ---- calls ---------------------------------------------------------------------------
 
-    async def call(
+    async def call[Result](
         self,
         agent: str,
         request: Callable[[Endpoint], Request],
@@ -218,7 +217,7 @@ class RpcClient:
             return response
         return None
 
-    async def _post(
+    async def _post[Result](
         self,
         target: Target,
         endpoint: Endpoint,
@@ -303,7 +302,7 @@ def choose_endpoint(target: Target, card: AgentCard, now_s: float) -> Endpoint |
     return Endpoint(card, address, version, interface.tenant, now_s)
 
 
-def _parse_response(
+def _parse_response[Result](
     response: Response, request_id: str, read: Callable[[dict[str, Any]], Result]
 ) -> Result | Fault:
     """Return the parsed result, or the fault. An unreadable 200 leaves the outcome unknown."""

@@ -11,7 +11,7 @@ import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import aiohttp
 from mautrix.api import Method
@@ -57,7 +57,6 @@ _BLAMES_PASSWORD: Final = re.compile(
 _QUOTED_PROBLEMS: Final = ("login_refused", "login_limited", "password_unsupported")
 _SENDS_EVENT: Final = re.compile(r"/rooms/[^/]+/(send|redact|invite)(/|$)|/(join/|createRoom$)")
 
-T = TypeVar("T")
 
 _log = logs.get("bridge.account")
 
@@ -191,12 +190,12 @@ class Account:
 
     # ------------------------------------------------------------ requests
 
-    async def _authorize_guarded(self, send: Callable[[str], Awaitable[T]], path: str) -> T:
+    async def _authorize_guarded[T](self, send: Callable[[str], Awaitable[T]], path: str) -> T:
         if self.guard:
             await self.guard.confirm()
         return await self._authorize(send, path)
 
-    async def _authorize(self, send: Callable[[str], Awaitable[T]], path: str) -> T:
+    async def _authorize[T](self, send: Callable[[str], Awaitable[T]], path: str) -> T:
         """Send with the token, and update the account's problem and pacing from the result."""
         sends_event = _SENDS_EVENT.search(path) is not None
         try:
@@ -221,7 +220,7 @@ class Account:
             await self.report(None)
         return response
 
-    async def _send_with_token(self, send: Callable[[str], Awaitable[T]]) -> T:
+    async def _send_with_token[T](self, send: Callable[[str], Awaitable[T]]) -> T:
         token = self._token or await self._renew_token("", is_expired=False)
         for _ in range(2):  # the token in the ledger may be as outdated as ours
             try:

@@ -1,7 +1,7 @@
 """The commands `jobs list`, `jobs show`, `jobs explain`, `resolve` and `cancel`."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 LIST_MAX: Final = 1_000
 SHORT: Final = ("job_id", "state", "reason", "ghost", "room_id")
 
-T = TypeVar("T")
-
 
 def load_settings() -> "BridgeSettings":
     from corral.bridge.settings import BridgeSettings
@@ -26,7 +24,9 @@ def load_settings() -> "BridgeSettings":
     return load(BridgeSettings)
 
 
-def with_ledger(work: Callable[[Any], Awaitable[T]], settings: "BridgeSettings | None" = None) -> T:
+def with_ledger[T](
+    work: Callable[[Any], Awaitable[T]], settings: "BridgeSettings | None" = None
+) -> T:
     """Run `work` on the configured ledger."""
     import asyncio
 
@@ -46,7 +46,7 @@ def with_ledger(work: Callable[[Any], Awaitable[T]], settings: "BridgeSettings |
     return asyncio.run(run())
 
 
-def change_ledger(work: Callable[[Any, str], Awaitable[T]]) -> T:
+def change_ledger[T](work: Callable[[Any, str], Awaitable[T]]) -> T:
     """Like `with_ledger`, but pass the operator's name and audit to the system log."""
     from corral.bridge.ledger import admin
     from corral.core import logs

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from corral.bridge.encryption import attachments
 from corral.bridge.encryption.homeserver import KeyClient
@@ -22,8 +22,6 @@ from corral.bridge.ports import (
     UploadResult,
 )
 from corral.core.errors import CorralError
-
-T = TypeVar("T")
 
 
 class EncryptingRooms(MatrixRooms):
@@ -123,7 +121,7 @@ class EncryptingRooms(MatrixRooms):
         decrypted = await self._with_keys(ghost, lambda _: self.encryption.decrypt(event))
         return event if isinstance(decrypted, Failure) else decrypted
 
-    async def _with_keys(self, ghost: str, work: Callable[[Ghost], Awaitable[T]]) -> T | Problem:
+    async def _with_keys[T](self, ghost: str, work: Callable[[Ghost], Awaitable[T]]) -> T | Problem:
         try:
             return await self._call(ghost, lambda _: work(self.encryption.ghosts[ghost]))
         except CorralError as error:

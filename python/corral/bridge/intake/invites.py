@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import itertools
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from corral.bridge.intake.events import Invite
 from corral.bridge.limits import Policy
@@ -33,7 +33,6 @@ DECLINED: Final = "You are not allowed to invite this agent here. Ask the operat
 _FINAL_CODES: Final = frozenset({"removed_from_room", "not_a_member", "ghost_unknown"})
 
 _log = logs.get("bridge.joining")
-AnswerT = TypeVar("AnswerT")
 
 
 class Host(Protocol):
@@ -100,7 +99,7 @@ class InviteHandler:
                 ghost, room_id, allowed = await self._waiting.get()
                 group.create_task(self._handle_invite(ghost, room_id, allowed))
 
-    async def _call_homeserver(
+    async def _call_homeserver[AnswerT](
         self, ask: Callable[[], Awaitable[AnswerT]]
     ) -> AnswerT | Unreachable:
         async with self._at_once:

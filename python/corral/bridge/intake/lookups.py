@@ -9,7 +9,7 @@ import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from mautrix.api import Path
 
@@ -26,7 +26,6 @@ ATTEMPTS_MAX: Final = 3
 THREAD_EVENTS_MAX: Final = 50
 
 _log = logs.get(__name__)
-T = TypeVar("T")
 
 
 class Lookups:
@@ -118,7 +117,7 @@ class Lookups:
         request = partial(self._client.decrypt, ghost, event)
         return await self._fetch_optional(event["room_id"], "decrypt", request) or event
 
-    async def _fetch_optional(
+    async def _fetch_optional[T](
         self, room_id: str, kind: str, request: Callable[[], Awaitable[T | Problem]]
     ) -> T | None:
         """Make a request that some servers always fail, so the transaction is not retried."""
@@ -130,7 +129,7 @@ class Lookups:
             _log.warning("optional lookup failed", kind=kind, room_id=room_id)
         return None if isinstance(result, Problem) else result
 
-    async def _fetch(
+    async def _fetch[T](
         self, room_id: str, kind: str, request: Callable[[], Awaitable[T | Problem]], key: str = ""
     ) -> T | None:
         """Return the result, or None if the lookup is refused or given up.
@@ -162,7 +161,7 @@ class Lookups:
         return None
 
 
-async def _call_with_timeout(request: Awaitable[T]) -> T | Unreachable:
+async def _call_with_timeout[T](request: Awaitable[T]) -> T | Unreachable:
     try:
         async with asyncio.timeout(TIMEOUT_S):
             return await request

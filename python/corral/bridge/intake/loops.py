@@ -8,7 +8,7 @@ The state is kept in memory, like the rate limits, so a restart allows one more 
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from corral.bridge.domain import RATE_LIMITS, Reason
 from corral.bridge.incoming import Cancel, Classified, Ignored, Mention, Refusal, RoomNotice
@@ -21,9 +21,6 @@ LONG_CHARS: Final = 16  # people do repeat "continue", and answer "yes" in quick
 UNANSWERED_MAX: Final = 32  # per room
 _MESSAGES: Final = ("m.room.message", "m.room.encrypted")
 _NEVER: Final = float("-inf")
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
 @dataclass(slots=True)
@@ -163,7 +160,7 @@ def _is_separate(event: Any) -> bool:
     return bool(as_dict(event, "content").get(SEPARATE))
 
 
-def _remember(recent: OrderedDict[Key, Value], key: Key, value: Value) -> None:
+def _remember[Key, Value](recent: OrderedDict[Key, Value], key: Key, value: Value) -> None:
     recent[key] = value
     recent.move_to_end(key)
     if len(recent) > KEYS_MAX:

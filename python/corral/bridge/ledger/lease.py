@@ -5,7 +5,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from corral.bridge import ids
 from corral.bridge.chat import approvals
@@ -28,7 +28,6 @@ from corral.core.backoff import Backoff
 from corral.core.wire.costs import TaskCost
 from corral.core.wire.status_facts import Failure
 
-T = TypeVar("T")
 Write = Callable[[Connection], Awaitable[None]]  # gets a connection with an open transaction
 FRESH_RESULT_S: Final = 0.1
 
@@ -360,12 +359,12 @@ class LeasedJob:
             return None, ""
         return row["context_id"], row["lineage"] or ""
 
-    async def read_with(self, read: Callable[[Connection], Awaitable[T]]) -> T:
+    async def read_with[T](self, read: Callable[[Connection], Awaitable[T]]) -> T:
         """Run a read that is not about this job's row."""
         async with self._ledger.connection() as connection:
             return await read(connection)
 
-    async def _retry_read(self, fetch: Callable[[str, str], Awaitable[T]], statement: str) -> T:
+    async def _retry_read[T](self, fetch: Callable[[str, str], Awaitable[T]], statement: str) -> T:
         """An outage must not discard a response that is not yet recorded."""
         deadline = time.monotonic() + self._timeout_s
         backoff = Backoff(0.05, 1.0)

@@ -10,7 +10,7 @@ import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from aiohttp import ClientError, ClientResponse, ClientSession
 from mautrix.api import HTTPAPI
@@ -25,8 +25,6 @@ RETRY_AFTER_DEFAULT_MS: Final = 1_000
 RETRY_AFTER_MAX_MS: Final = 10 * 60 * 1_000
 _APPROVAL_STAGES: Final = ("m.oauth", "org.matrix.cross_signing_reset")
 _PRINTABLE_URL: Final = re.compile(r"https?://[!-~]{1,2000}")
-
-T = TypeVar("T")
 
 
 class HomeserverError(MatrixRequestError):
@@ -76,7 +74,7 @@ async def read_optional(request: Awaitable[dict[str, Any]]) -> dict[str, Any] | 
 class Authorize(Protocol):
     """Calls `send` with an access token, again if it had to be renewed."""
 
-    async def __call__(self, send: Callable[[str], Awaitable[T]], path: str) -> T: ...
+    async def __call__[T](self, send: Callable[[str], Awaitable[T]], path: str) -> T: ...
 
 
 class Api(HTTPAPI):

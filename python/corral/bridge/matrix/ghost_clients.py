@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 import aiohttp
 from mautrix.api import Method, Path, PathBuilder
@@ -32,7 +32,6 @@ _LOGIN_TYPE: Final = "m.login.application_service"
 _FLUSHING: Final = ("AlreadyCalled:", "AlreadyCancelled:")
 
 _log = logs.get("corral.bridge.matrix.client")  # one logger for the whole client
-AnswerT = TypeVar("AnswerT")
 
 
 class Account(Protocol):
@@ -204,7 +203,7 @@ class GhostClients:
 
     # ------------------------------------------------------------ requests
 
-    async def _call(
+    async def _call[AnswerT](
         self, ghost: str, request: Callable[[ClientAPI], Awaitable[AnswerT]]
     ) -> AnswerT | Problem:
         if problem := await self.prepare(ghost):

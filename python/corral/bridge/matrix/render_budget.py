@@ -7,7 +7,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 STEPS_MIN: Final = 1_000
 STEPS_PER_CHAR: Final = 16
@@ -16,8 +16,6 @@ ON_LOOP_MAX_CHARS: Final = 300
 _STEPS_PER_YIELD: Final = 100
 # The default executor resolves host names, so long replies must not fill it.
 _THREADS: Final = ThreadPoolExecutor(max_workers=4, thread_name_prefix="render")
-
-_T = TypeVar("_T")
 
 
 class TooComplexError(Exception):
@@ -49,7 +47,7 @@ def _release_gil() -> None:
         time.sleep(0)
 
 
-async def run_renderer(text: str, render: Callable[[], _T]) -> _T:
+async def run_renderer[T](text: str, render: Callable[[], T]) -> T:
     """Call `render`, which formats `text`: in a thread, unless the text is short."""
     if len(text) <= ON_LOOP_MAX_CHARS:
         return render()

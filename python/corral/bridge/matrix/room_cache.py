@@ -2,18 +2,15 @@
 
 import time
 from dataclasses import dataclass
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
-class Entry(Generic[T]):
+class Entry[T]:
     read_at_s: float
     value: T | None = None  # None while it is being read
 
 
-class RoomCache(Generic[T]):
+class RoomCache[T]:
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
         self._entries: dict[str, Entry[T]] = {}

@@ -4,7 +4,7 @@ import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from corral.bridge import domain, ids, ports
 from corral.bridge.context_keys import find_task
@@ -29,8 +29,6 @@ FILE_MISSING: Final = (
 UPGRADES_MAX: Final = 5  # successive room upgrades that a reply follows
 
 _log = logs.get("bridge.posting")
-
-T = TypeVar("T")
 
 
 class Undeliverable(Exception):
@@ -198,7 +196,7 @@ async def fetch_event(
     return await retry_request(run, fetch, required=required)
 
 
-async def retry_request(
+async def retry_request[T](
     run: JobRun, request: Callable[[], Awaitable[T | ports.Problem]], *, required: bool = True
 ) -> T:
     """Repeat a request until it succeeds: obey rate limits, and release the job in an outage."""
@@ -225,7 +223,7 @@ async def retry_request(
                 return response
 
 
-async def request_once(
+async def request_once[T](
     run: JobRun, request: Callable[[], Awaitable[T | ports.Problem]]
 ) -> T | ports.Problem | ports.Unreachable:
     """Treat an internal error during a request like an unavailable homeserver."""

@@ -6,7 +6,7 @@ Each wait has its own limit, and uses up neither the task's timeout nor the job'
 import asyncio
 import math
 from collections.abc import Coroutine
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from corral.bridge import crashpoints, domain, ports
 from corral.bridge.a2a.errors import OFFLINE_CODES, TIMEOUT_CODE
@@ -23,8 +23,6 @@ UNSENT_WAIT_MIN_S: Final = 30.0  # for a message that has already queued for lon
 DELAY_SHARE: Final = 0.2  # of the wait so far
 QUEUE_DELAY_MAX_S: Final = 5.0
 
-T = TypeVar("T")
-
 
 def find_outage(response: object) -> str | None:
     """Return the response's code if it shows that the agent is offline."""
@@ -37,7 +35,7 @@ def is_disconnected(run: JobRun) -> bool:
     return run.job.wait_cause in DISCONNECTED
 
 
-async def watch_request(run: JobRun, request: Coroutine[Any, Any, T]) -> T:
+async def watch_request[T](run: JobRun, request: Coroutine[Any, Any, T]) -> T:
     """Await a request. A silent agent counts as offline long before the request times out."""
     call = asyncio.create_task(request)
     try:

@@ -44,7 +44,7 @@ class NotReplicatedError(RedisError):
     """The primary has a write, but too few replicas confirmed it. A failover may lose it."""
 
 
-# By OpenSSL's error code: what Python 3.13 and later require of a certificate, unlike `redis-cli`.
+# By OpenSSL's error code: what Python requires of a certificate, unlike `redis-cli`.
 _STRICT_PROBLEMS: Final = {
     85: "a certificate lacks the extension authorityKeyIdentifier; issue it again with that",
     86: "the CA's certificate lacks the extension subjectKeyIdentifier; create it again with that",

@@ -6,18 +6,16 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 from types import CoroutineType, GeneratorType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from corral.core.sqlite.files import storage_error
-
-T = TypeVar("T")
 
 
 class TransactionEndedError(Exception):
     """The group's transaction was lost midway. The cause is chained, if known."""
 
 
-class Callback(Generic[T]):
+class Callback[T]:
     """Used in place of a future, to deliver a result without an extra event loop iteration.
 
     It calls `call(value, None)` or `call(None, error)`. An exception from `call` goes to the loop's
@@ -46,7 +44,7 @@ class Callback(Generic[T]):
             asyncio.get_running_loop().call_exception_handler(context)
 
 
-class Request(Generic[T]):
+class Request[T]:
     """The arguments of `submit()`, and later its result or exception."""
 
     __slots__ = ("error", "fn", "future", "value")
@@ -119,7 +117,7 @@ def _let_go(error: BaseException) -> None:
         link = link.__cause__ or link.__context__
 
 
-def _check_result(value: T) -> T:
+def _check_result[T](value: T) -> T:
     """Return `value`. Raise `TypeError` for a lazy one, which would run after the COMMIT."""
     if isinstance(value, sqlite3.Cursor | CoroutineType | GeneratorType):
         if not isinstance(value, sqlite3.Cursor):

@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from corral.core.crashpoints import crashpoint, register
 from corral.core.errors import StorageError
@@ -35,8 +35,6 @@ from corral.core.sqlite.files import (
     truncate_wal,
 )
 from corral.core.sqlite.request import Callback, Request, TransactionEndedError, answer
-
-T = TypeVar("T")
 
 COMMIT_BEFORE: Final = register(
     "core.sqlite.commit.before", "a group's requests have run; COMMIT has not started"
@@ -126,7 +124,7 @@ class SqliteWriter:
         ).start()
         await opened
 
-    async def submit(self, fn: Callable[[sqlite3.Connection], T]) -> T:
+    async def submit[T](self, fn: Callable[[sqlite3.Connection], T]) -> T:
         """Run `fn(connection)` in the writer's thread, and return its value after the COMMIT.
 
         If `fn` raises, only its own changes are rolled back and the exception is raised here. A
@@ -142,7 +140,7 @@ class SqliteWriter:
         finally:
             del future  # break the reference cycle through an exception's traceback
 
-    def ask(
+    def ask[T](
         self,
         fn: Callable[[sqlite3.Connection], T],
         call: Callable[[T | None, BaseException | None], None],

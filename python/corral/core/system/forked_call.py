@@ -5,12 +5,9 @@ import gc
 import os
 import pickle
 from collections.abc import Callable
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 
-def call_in_child(function: Callable[[], Result]) -> Result:
+def call_in_child[Result](function: Callable[[], Result]) -> Result:
     """Return a copy of the function's result. The caller must have only one thread.
 
     The function must have no side effects: if the child fails, this process repeats the call, so

@@ -1,7 +1,7 @@
 """Shared arguments and shell completion for cowboy's commands. Imports nothing slow."""
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import click
 
@@ -15,8 +15,6 @@ COMPLETION_TIMEOUT_S: Final = 1.0
 if TYPE_CHECKING:
     from corral.cowboy.settings import CowboySettings
 
-CommandT = TypeVar("CommandT", bound=Callable[..., Any])
-
 
 class EntryGroup(ProgramGroup):
     """The `cowboy` command group."""
@@ -24,7 +22,9 @@ class EntryGroup(ProgramGroup):
     program: ClassVar[str] = "cowboy"
 
 
-def agent_argument(*, required: bool = True) -> Callable[[CommandT], CommandT]:
+def agent_argument[CommandT: Callable[..., Any]](
+    *, required: bool = True
+) -> Callable[[CommandT], CommandT]:
     """Add the validated AGENT argument, with completion from this host's agents."""
 
     def checked(context: click.Context, _: click.Parameter, value: str | None) -> str | None:
@@ -37,12 +37,12 @@ def agent_argument(*, required: bool = True) -> Callable[[CommandT], CommandT]:
     )
 
 
-def source_argument(command: CommandT) -> CommandT:
+def source_argument[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
     """The argument SOURCE, completed from the agent's sources."""
     return click.argument("source", shell_complete=_complete_source)(command)
 
 
-def source_option(command: CommandT) -> CommandT:
+def source_option[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
     """`--source`, completed from the agent's sources."""
     add_option = click.option("--source", help="Filter by source.", shell_complete=_complete_source)
     return add_option(command)
@@ -74,7 +74,7 @@ def _complete_source(context: click.Context, _: click.Parameter, start: str) -> 
     return [name for name in sorted(names) if name.startswith(start)]
 
 
-def turn_argument(command: CommandT) -> CommandT:
+def turn_argument[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
     """Add the TURN_ID argument, with completion from the daemon's open turns."""
     return click.argument("turn_id", shell_complete=_complete_turn)(command)
 

@@ -4,7 +4,6 @@ import asyncio
 import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from corral.core import logs
 from corral.core.backoff import Backoff
@@ -30,7 +29,6 @@ OFFERED_MAX_BATCHES = 3
 CAPACITY_WAIT_S = 1.0
 SCAN_INTERVAL_MIN_S = 0.05
 
-T = TypeVar("T")
 
 _log = logs.get("cowboy.session")
 
@@ -68,9 +66,7 @@ class Session:
             await self._engine.loaded.wait()
             pause = 0.0
             try:
-                # Use a separate task. Before Python 3.13, a failed task group leaves its task's
-                # cancellation count raised, which would confuse the timeout below.
-                await asyncio.create_task(self._serve_connection(backoff))
+                await self._serve_connection(backoff)
             except* ClusterError as group:
                 if self.last_poll_s is None:  # fatal only if this source has never polled
                     raise
@@ -203,7 +199,7 @@ class Session:
 
         await engine.run_command(start_epoch, urgent=True)
 
-    async def _query_ledger(self, read: Callable[[SourceLedger], T]) -> T:
+    async def _query_ledger[T](self, read: Callable[[SourceLedger], T]) -> T:
         ledger = self._engine.ledger
 
         def run(conn: sqlite3.Connection) -> T:

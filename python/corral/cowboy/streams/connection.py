@@ -4,7 +4,6 @@ Each command is sent once. A lost response raises `Unreachable`. A cancelled or 
 the connection, so that a late response is never mistaken for the next command's.
 """
 
-import asyncio
 from collections.abc import Sequence
 from typing import Any, Self
 
@@ -163,12 +162,10 @@ class Wire:
         return cls(connection_to(endpoint, timeout_s), redis.ReplicaAck(endpoint))
 
     async def connect(self) -> None:
-        cancellations = _cancellations()
         try:
             await self._connection.connect()
         except (RedisError, OSError, TimeoutError) as error:
             raise classify_exception(error) from error
-        await self._reraise_cancellation(cancellations)
 
     async def require_primary(self) -> None:
         """Raise `NotNow` on a replica, and `ClusterError` on a Cluster node or a Sentinel."""
@@ -181,12 +178,10 @@ class Wire:
         """Wait until the required replicas have this connection's writes. Raises `RedisFault`."""
         if self._replicas is None:
             return
-        cancellations = _cancellations()
         try:
             await self._replicas.wait(self._connection)
         except (RedisError, OSError, EOFError) as error:
             raise classify_exception(error) from error
-        await self._reraise_cancellation(cancellations)
 
     async def close(self) -> None:
         await self._connection.disconnect(nowait=True)
@@ -210,7 +205,7 @@ class Wire:
                 await self.connect()
             # The client library's pure-Python packing would take a third of the daemon's CPU time.
             packed = b"".join([pack_command(tuple(command)) for command in commands])
-            await self._send_commands(packed)
+            await connection.send_packed_command(packed, check_health=False)
             replies: list[Reply] = []
             for _ in commands:
                 try:
@@ -224,34 +219,3 @@ class Wire:
             await connection.disconnect(nowait=True)
             raise
         return replies
-
-    async def _send_commands(self, packed: bytes) -> None:
-        """Write to the open connection within its timeout.
-
-        Before Python 3.12, the client library's own timeout starts a task for each write. That
-        delays the write by an iteration of the event loop, which may wait for a tick to release the
-        GIL. So the timeout is applied here.
-        """
-        connection = self._connection
-        timeout_s = connection.socket_timeout
-        connection.socket_timeout = None
-        try:
-            async with asyncio.timeout(timeout_s):
-                await connection.send_packed_command(packed, check_health=False)
-        finally:
-            connection.socket_timeout = timeout_s
-
-    async def _reraise_cancellation(self, cancellations: int) -> None:
-        """Re-raise a swallowed cancellation. `cancellations` is their count before the call.
-
-        The client library sends inside `asyncio.wait_for`. Before Python 3.12, that swallows a
-        cancellation that arrives just as the send completes.
-        """
-        if _cancellations() > cancellations:
-            await self._connection.disconnect(nowait=True)
-            raise asyncio.CancelledError
-
-
-def _cancellations() -> int:
-    task = asyncio.current_task()
-    return task.cancelling() if task is not None else 0

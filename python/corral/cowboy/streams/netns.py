@@ -1,6 +1,5 @@
 """Identify and enter named network namespaces."""
 
-import ctypes
 import os
 from pathlib import Path
 from typing import ClassVar, Final
@@ -8,7 +7,6 @@ from typing import ClassVar, Final
 from corral.core.errors import UnavailableError
 
 NAMESPACES: Final = Path("/run/netns")
-_CLONE_NEWNET: Final = 0x40000000
 
 
 class NamespaceError(UnavailableError):
@@ -50,20 +48,10 @@ def enter(name: str, folder: Path = NAMESPACES) -> None:
             hint="run this as root",
         )
     try:
-        _set(path)
+        with path.open("rb") as namespace:
+            os.setns(namespace, os.CLONE_NEWNET)
     except OSError as error:
         raise NamespaceError(
             f"the network namespace {name} cannot be entered: {error.strerror}",
             hint="this root lacks CAP_SYS_ADMIN: run it outside the container",
         ) from error
-
-
-def _set(path: Path) -> None:
-    library = ctypes.CDLL(None, use_errno=True)  # os.setns needs Python 3.12
-    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        if library.setns(handle, _CLONE_NEWNET) != 0:
-            number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number))
-    finally:
-        os.close(handle)

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from corral.demo.checker.evidence import (
     Binding,
@@ -25,7 +25,6 @@ from corral.demo.checker.evidence import (
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
-SummaryT = TypeVar("SummaryT", bound="DataclassInstance")
 
 REPLIES = {"completed", "input_required", "failed"}
 NEVER_RAN = {
@@ -82,7 +81,7 @@ def select_proven(violations: Iterable[Violation], unfinished: str) -> list[Viol
 
 
 @dataclass(frozen=True)
-class Report(Generic[SummaryT]):
+class Report[SummaryT: "DataclassInstance"]:
     """A checker's findings and its summary, a dataclass of counts."""
 
     violations: list[Violation]

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from corral.core.errors import CorralError, UsageError
 from corral.core.text import printable
@@ -75,9 +75,6 @@ def format_rows(entries: Sequence[Entry]) -> list[str]:
     return rows
 
 
-_Entry = TypeVar("_Entry", bound=Entry)
-
-
 def build_parser(command: str, description: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog=f"{hints.program()} {command}", description=description, allow_abbrev=False
@@ -90,7 +87,7 @@ def build_parser(command: str, description: str) -> argparse.ArgumentParser:
     return parser
 
 
-def choose_entry(entries: Sequence[_Entry], given: argparse.Namespace, noun: str) -> _Entry | None:
+def choose_entry[T: Entry](entries: Sequence[T], given: argparse.Namespace, noun: str) -> T | None:
     """Return the named entry, or ask for one. With `--list`, print them and return None."""
     entries = sorted(entries, key=Entry.read_change_s, reverse=True)
     if given.id is not None:

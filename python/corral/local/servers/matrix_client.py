@@ -9,7 +9,7 @@ import json
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from urllib.parse import quote
 
 import aiohttp
@@ -21,7 +21,6 @@ ADMIN_API = "/_synapse/admin/v1"
 ANSWER_TIMEOUT_S = 60.0
 SYNC_WAIT_MS = 1000
 Event = dict[str, Any]
-T = TypeVar("T")
 SERVER_TROUBLE = 500  # this HTTP status and above
 TOO_MANY = 429
 # Errors while the homeserver restarts. They are neither a refusal nor a response.
@@ -258,7 +257,7 @@ def shown(event: Mapping[str, Any]) -> str:
     return str(content.get("m.new_content", content).get("body", ""))
 
 
-async def unless_down(call: Awaitable[T]) -> T | None:
+async def unless_down[T](call: Awaitable[T]) -> T | None:
     """Await the call. Return None on a transient error, so that the caller can retry.
 
     Raises `MatrixError` for a permanent refusal.

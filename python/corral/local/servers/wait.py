@@ -6,11 +6,9 @@ Each wait has a description, which appears in its timeout error.
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from corral.core.errors import CorralError
-
-T = TypeVar("T")
 
 POLL_FIRST_S = 0.002
 POLL_MAX_S = 0.05
@@ -25,7 +23,7 @@ class WaitTimeoutError(CorralError):
     exit_code = 1
 
 
-def until(condition: Callable[[], T], timeout_s: float, what: str) -> T:
+def until[T](condition: Callable[[], T], timeout_s: float, what: str) -> T:
     """Poll `condition` for up to `timeout_s` seconds, and return its first truthy value.
 
     Raises WaitTimeoutError, which names `what`, the timeout and the last value seen.
@@ -42,7 +40,7 @@ def until(condition: Callable[[], T], timeout_s: float, what: str) -> T:
         delay_s = min(delay_s * 1.5, POLL_MAX_S)
 
 
-async def until_async(
+async def until_async[T](
     condition: Callable[[], Awaitable[T]], timeout_s: float, what: str, *, sparing: bool = False
 ) -> T:
     """Like `until`, for a coroutine function. `sparing` selects `sparing_pause_s` as backoff."""
@@ -71,7 +69,7 @@ def sparing_pause_s(waited_s: float, question_s: float) -> float:
     return max(SPARING_MIN_S, min(9 * question_s, waited_s / 4, SPARING_MAX_S))
 
 
-async def until_true(condition: Callable[[], T], timeout_s: float, what: str) -> T:
+async def until_true[T](condition: Callable[[], T], timeout_s: float, what: str) -> T:
     """Like `until`, for a synchronous condition, without blocking the event loop."""
 
     async def poll() -> T:

@@ -10,7 +10,7 @@ import signal
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
 from corral.local import hints
@@ -21,7 +21,6 @@ from corral.local.stack import location
 
 LOCK_FILE = "lock"
 LOCK_WAIT_S = 0.5  # `running` holds the lock for an instant
-T = TypeVar("T")
 
 
 @contextmanager
@@ -98,7 +97,7 @@ async def print_events(supervisor: Supervisor) -> None:
         await supervisor.next_event()
 
 
-async def cancel_on_sigterm(work: Awaitable[T]) -> T:
+async def cancel_on_sigterm[T](work: Awaitable[T]) -> T:
     """Run `work`. SIGTERM stops all its processes, like Ctrl-C."""
     task = asyncio.ensure_future(work)
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)

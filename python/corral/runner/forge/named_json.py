@@ -9,9 +9,7 @@ import functools
 import types
 import typing
 from enum import Enum
-from typing import Any, TypeVar
-
-_Value = TypeVar("_Value")
+from typing import Any
 
 
 def encode(value: Any) -> Any:
@@ -25,7 +23,7 @@ def encode(value: Any) -> Any:
     return value
 
 
-def decode(kind: type[_Value], stored: object) -> _Value:
+def decode[Value](kind: type[Value], stored: object) -> Value:
     """Read a named tuple from its JSON object. Raises `TypeError` or `ValueError` if malformed.
 
     It also reads the array that `json.dumps` makes of it, which child processes exchange.

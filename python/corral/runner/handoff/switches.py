@@ -3,7 +3,7 @@
 import contextlib
 import os
 from dataclasses import asdict, dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint, register
@@ -21,8 +21,6 @@ OFFER_LIFETIME_H: Final = 24
 EARLIER_MAX: Final = 20
 TITLE: Final = "title"  # in the `choices` of a session that was handed off
 _KEPT_RECORDS: Final = (records.CHOICES, records.USAGE, records.FILES, records.START)
-
-_Record = TypeVar("_Record")
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +89,7 @@ class Bookmark:
         return f"{name} (project {escape(self.project)})" if self.project else name
 
 
-def parse_record(kind: type[_Record], fields: object) -> _Record | None:
+def parse_record[Record](kind: type[Record], fields: object) -> Record | None:
     """Return None for a missing or damaged record."""
     with contextlib.suppress(TypeError):
         return kind(**as_object(fields))

@@ -4,11 +4,9 @@ import base64
 import json
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from corral.core.errors import CorralError
-
-_Member = TypeVar("_Member", bound=StrEnum)
 
 
 class FrameError(CorralError):
@@ -96,7 +94,7 @@ class Fields:
             raise FrameError(f"{key}: expected a list of objects")
         return [Fields(item) for item in value]
 
-    def member(self, key: str, kind: type[_Member]) -> _Member:
+    def member[Member: StrEnum](self, key: str, kind: type[Member]) -> Member:
         try:
             return kind(self.text(key))
         except ValueError as error:

@@ -5,7 +5,7 @@ import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from corral.core.ids import digest
 from corral.core.wire.attachments import FIELD_MAX_BYTES
@@ -121,7 +121,6 @@ class AcpPlan:
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan
-ProgramPlan = TypeVar("ProgramPlan", bound=ExecPlan | AcpPlan)
 
 
 def build_search_path(plan: ExecPlan | AcpPlan, directory: str | Path | None) -> str:

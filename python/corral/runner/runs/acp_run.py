@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from pathlib import PurePath
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from corral.core import logs
 from corral.core.clock import mono_s
@@ -71,7 +71,6 @@ _STOP_NOTES = {
 }
 _KEEP_TEXT = (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO, RunOutcome.TIMEOUT)
 
-_Answer = TypeVar("_Answer")
 
 _log = logs.get("cowboy.runner")
 
@@ -357,7 +356,7 @@ class AcpRun(BaseRun):
             return notice(RunOutcome.APPROVAL_EXPIRED)
         return await self._apply_answer(conversation, question)
 
-    async def _consult(self, question: Coroutine[None, None, _Answer]) -> _Answer | None:
+    async def _consult[Answer](self, question: Coroutine[None, None, Answer]) -> Answer | None:
         """Return the answer, or None if the run ends first. A stop does not wait for the forge."""
         consultation = asyncio.create_task(question)
         self._consultation = consultation

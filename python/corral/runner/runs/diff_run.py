@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from corral.core import logs
 from corral.core.wire.attachments import Attachment
@@ -44,7 +43,6 @@ LARGE_BYTES = 100_000  # from here on, a change's size is shown
 _FAILED = "Git could not read the repository: it may be damaged or too large, or git is missing."
 _SANDBOXED = "If it is outside the sandbox, the operator can add it to `sandbox_readable`."
 
-_Item = TypeVar("_Item")
 _log = logs.get("cowboy.runner")
 
 
@@ -240,8 +238,8 @@ class DiffRun(TaskRun):
         if len(preview.encode()) <= min(room_bytes, PREVIEW_MAX_BYTES):
             self._reply.add_paragraph(preview)
 
-    def _add_list(
-        self, title: str, items: Sequence[_Item], limit: int, format_item: Callable[[_Item], str]
+    def _add_list[T](
+        self, title: str, items: Sequence[T], limit: int, format_item: Callable[[T], str]
     ) -> None:
         lines = [f"- {format_item(item)}" for item in items[:limit]]
         if len(items) > limit:

@@ -5,14 +5,12 @@ is written. Readers check each value, because an agent without a sandbox can cha
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Generic, TypedDict, TypeVar
+from typing import Any, Final, TypedDict
 
 from corral.runner.protocol.forge_route import FollowUp
 
-Fields = TypeVar("Fields")
 
-
-class Record(str, Generic[Fields]):
+class Record[Fields](str):
     """The name of a record whose content has the type `Fields`."""
 
     __slots__ = ()

@@ -12,9 +12,17 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+import jsonschema
 from mcp.server.lowlevel import Server
 from mcp.server.stdio import stdio_server
-from mcp.types import TextContent, Tool, ToolAnnotations
+from mcp.types import (
+    CallToolRequestParams,
+    CallToolResult,
+    ListToolsResult,
+    TextContent,
+    Tool,
+    ToolAnnotations,
+)
 
 from corral import __version__
 from corral.core.errors import CorralError, UnavailableError, UsageError
@@ -65,14 +73,14 @@ TOOLS: Final = (
         name="ack",
         description="Acknowledge a TAMQ message, so that it is not delivered again. "
         "Replaces the command 'tamq ack'.",
-        inputSchema=_arguments("message_id", message_id=_text("From the message's first line.")),
-        annotations=ToolAnnotations(destructiveHint=False, idempotentHint=True),
+        input_schema=_arguments("message_id", message_id=_text("From the message's first line.")),
+        annotations=ToolAnnotations(destructive_hint=False, idempotent_hint=True),
     ),
     Tool(
         name="reply",
         description="Send your reply for a turn to the person who asked. A turn takes one reply. "
         "Replaces the command 'cowboy reply'.",
-        inputSchema=_arguments(
+        input_schema=_arguments(
             "turn_id",
             "text",
             turn_id=_text("From the message's line 'Turn TURN_ID'."),
@@ -80,12 +88,12 @@ TOOLS: Final = (
             state=_text("Default: completed. Use input_required to ask the sender a question.")
             | {"enum": ["completed", "input_required", "failed"]},
         ),
-        annotations=ToolAnnotations(destructiveHint=False, idempotentHint=True),
+        annotations=ToolAnnotations(destructive_hint=False, idempotent_hint=True),
     ),
     Tool(
         name="send",
         description="Queue a message for the live session that serves a repository.",
-        inputSchema=_arguments(
+        input_schema=_arguments(
             "target_repo",
             "body",
             target_repo=_text("The repository's name in the gita registry."),
@@ -98,37 +106,55 @@ TOOLS: Final = (
     Tool(
         name="history",
         description="List TAMQ messages and their delivery state, newest first, without bodies.",
-        inputSchema=_arguments(
+        input_schema=_arguments(
             target_repo=_text("Filter by target repository."),
             state=_text("Filter by state.") | {"enum": [state.value for state in State]},
             limit={"type": "integer", "minimum": 1, "maximum": PAGE_MAX},
             cursor=_text("The cursor of the previous page."),
         ),
-        annotations=ToolAnnotations(readOnlyHint=True),
+        annotations=ToolAnnotations(read_only_hint=True),
     ),
 )
 
 
 async def serve(socket: Path) -> None:
     """Serve MCP on standard input and output until input ends."""
-    server: Any = Server("corral", __version__, INSTRUCTIONS)  # its decorators are untyped
     client = Client(socket)
 
-    async def list_tools() -> list[Tool]:
-        return list(TOOLS)
+    async def list_tools(_context: object, _params: object) -> ListToolsResult:
+        return ListToolsResult(tools=list(TOOLS))
 
-    async def call_tool(name: str, arguments: dict[str, Any]) -> list[TextContent]:
-        # The SDK validates the arguments, and turns an exception into an error result.
-        result = await asyncio.to_thread(_call, client, name, arguments)
-        return [TextContent(type="text", text=json.dumps(result, ensure_ascii=False))]
+    async def call_tool(_context: object, params: CallToolRequestParams) -> CallToolResult:
+        try:
+            result = await asyncio.to_thread(_call, client, params.name, params.arguments or {})
+        except CorralError as error:
+            return CallToolResult(content=[TextContent(text=str(error))], is_error=True)
+        return CallToolResult(content=[TextContent(text=json.dumps(result, ensure_ascii=False))])
 
-    server.list_tools()(list_tools)
-    server.call_tool()(call_tool)
+    server = Server(
+        "corral",
+        version=__version__,
+        instructions=INSTRUCTIONS,
+        on_list_tools=list_tools,
+        on_call_tool=call_tool,
+    )
     async with stdio_server() as (incoming, outgoing):
         await server.run(incoming, outgoing, server.create_initialization_options())
 
 
+def check_arguments(name: str, arguments: dict[str, Any]) -> None:
+    """Raise UsageError unless the tool exists and its schema allows the arguments."""
+    schemas = {tool.name: tool.input_schema for tool in TOOLS}
+    if name not in schemas:
+        raise UsageError(f"unknown tool {name!r}", hint=f"use {', '.join(schemas)}")
+    try:
+        jsonschema.validate(arguments, schemas[name])
+    except jsonschema.ValidationError as error:
+        raise UsageError(f"invalid arguments: {error.message}") from None
+
+
 def _call(client: Client, name: str, arguments: dict[str, Any]) -> object:
+    check_arguments(name, arguments)
     match name:
         case "ack":
             return _summary(client.request({**arguments, "op": "ack"}))
@@ -136,10 +162,9 @@ def _call(client: Client, name: str, arguments: dict[str, Any]) -> object:
             return _reply(**arguments)
         case "send":
             return _summary(_send(client, arguments))
-        case "history":
+        case _:
             page = client.request({**arguments, "op": "history"})
             return page | {"messages": [_summary(message) for message in page["messages"]]}
-    raise UsageError(f"unknown tool {name!r}", hint=f"use {', '.join(tool.name for tool in TOOLS)}")
 
 
 def _send(client: Client, arguments: dict[str, Any]) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """Shell completion for repositories, profiles, sessions and messages. Errors yield no items."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 from click.shell_completion import CompletionItem
@@ -14,7 +14,6 @@ from corral.tamq.protocol.requests import PAGE_DEFAULT
 TIMEOUT_S: Final = 1.0
 
 Complete = Callable[[click.Context, click.Parameter, str], list[CompletionItem]]
-CommandT = TypeVar("CommandT", bound=Callable[..., Any])
 
 
 def repos(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
@@ -66,17 +65,21 @@ def messages(state: str | None = None) -> Complete:
     return complete
 
 
-def message_argument(state: str | None = None) -> Callable[[CommandT], CommandT]:
+def message_argument[CommandT: Callable[..., Any]](
+    state: str | None = None,
+) -> Callable[[CommandT], CommandT]:
     """The argument MESSAGE_ID, completed from those in one state or in any."""
     return click.argument("message_id", shell_complete=messages(state))
 
 
-def repo_option(*names: str, **attributes: Any) -> Callable[[CommandT], CommandT]:
+def repo_option[CommandT: Callable[..., Any]](
+    *names: str, **attributes: Any
+) -> Callable[[CommandT], CommandT]:
     """The option `--repo NAME`, completed from the registry."""
     return click.option("--repo", *names, metavar="NAME", shell_complete=repos, **attributes)
 
 
-def endpoint_option() -> Callable[[CommandT], CommandT]:
+def endpoint_option[CommandT: Callable[..., Any]]() -> Callable[[CommandT], CommandT]:
     text = "Target session, if several serve the repository."
     return click.option("--endpoint", metavar="ID", help=text, shell_complete=endpoints)
 

@@ -9,7 +9,6 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from corral.local.servers.wait import until
 from corral.tamq.terminal import process
@@ -18,8 +17,6 @@ from corral.tamq.terminal.base import Wake
 PROGRAM = Path(__file__).with_name("program.py")
 PATIENCE_S = 30.0
 MESSAGE_ID = "7-00112233445566778899aabbccddeeff"
-
-T = TypeVar("T")
 
 
 def wake(body: str, attempt: int = 1, *earlier: int, message_id: str = MESSAGE_ID) -> Wake:
@@ -113,5 +110,5 @@ def is_prompt(shown: str) -> bool:
     return re.fullmatch(r"\S{0,12}[$#]", (shown.rstrip().splitlines() or [""])[-1]) is not None
 
 
-def soon(condition: Callable[[], T], what: str) -> T:
+def soon[T](condition: Callable[[], T], what: str) -> T:
     return until(condition, PATIENCE_S, what)

@@ -6,12 +6,10 @@ import sqlite3
 import threading
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from corral.core.sqlite import SqliteWriter
 from corral.local.servers.wait import until_true
-
-T = TypeVar("T")
 
 APPLICATION_ID = 0x436F7272
 MIGRATION = """
@@ -62,7 +60,7 @@ def failing(name: str, error: BaseException) -> Callable[[sqlite3.Connection], s
     return request
 
 
-async def outcome(target: SqliteWriter, fn: Callable[[sqlite3.Connection], T]) -> Any:
+async def outcome[T](target: SqliteWriter, fn: Callable[[sqlite3.Connection], T]) -> Any:
     """The value of a request or the exception, of any kind, that it ended with."""
     try:
         return await target.submit(fn)

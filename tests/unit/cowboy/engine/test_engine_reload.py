@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 import pytest
 
@@ -26,8 +26,6 @@ from corral.local.servers.wait import until_async, until_true
 from corral.runner.protocol.messages import Finished, RunResult
 from tests.unit.cowboy.engine.samples import AGENT, SOURCE, entry_id, source_config
 
-T = TypeVar("T")
-
 MIGRATIONS = migrations("corral.cowboy")
 SOON_S = 3.0
 ANSWER = RunResult("completed", b"done", "", went=True)
@@ -40,7 +38,7 @@ class FailingWriter:
     writer: SqliteWriter
     full: bool = False
 
-    async def submit(self, fn: Callable[[sqlite3.Connection], T]) -> T:
+    async def submit[T](self, fn: Callable[[sqlite3.Connection], T]) -> T:
         if self.full:
             raise StorageError("the disk is full")
         return await self.writer.submit(fn)

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Collection
-from typing import TypeVar
 
 from corral.runner.acp.machine import effects, events
 from corral.runner.acp.machine.items import Item, Origin, StopState
@@ -11,15 +10,13 @@ from corral.runner.acp.machine.state import Answering, CommandsOnly, Idle, State
 ITEMS_MAX = 256
 TRIGGER_S = 2.0  # for an idle agent to start the turn that ended work causes
 
-_Item = TypeVar("_Item", bound=Item)
-
 
 def find_origin(state: State) -> Origin:
     """Return the request to which a command, subagent or timer belongs if it starts now."""
     return state.prompt_origin if isinstance(state.agent, Answering) else state.own_origin
 
 
-def add_item(state: State, item: _Item) -> _Item:
+def add_item[T: Item](state: State, item: T) -> T:
     """Start to track a command, subagent or timer. A cancelled turn's is marked to be ended."""
     inventory = state.inventory
     item.started_ms = state.now.wall_ms

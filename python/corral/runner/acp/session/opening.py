@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from corral.core.crashpoints import crashpoint
 from corral.core.failures.kinds import Kind
@@ -24,8 +24,6 @@ LOAD_RETRY_DELAYS_S = (0.5, 2.0)
 # Some agents use a key from their environment only after `authenticate` selects it.
 API_KEY_METHODS = {name: keys for vendor in VENDORS for name, keys in vendor.key_methods.items()}
 CANNOT_FORK = "its adapter is too old to fork a session; update it"
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,12 +62,12 @@ class SessionOpener:
         selectors.apply(await self.call("session/new", cwd=self.params["cwd"], mcpServers=[]))
         return selectors
 
-    async def _run_logged_in(
+    async def _run_logged_in[Result](
         self,
-        step: Callable[[], Awaitable[_Result]],
+        step: Callable[[], Awaitable[Result]],
         hello: Mapping[str, Any],
         environment: Mapping[str, str],
-    ) -> _Result:
+    ) -> Result:
         """Run the step. If it needs a login, select the agent's API key and run it once more."""
         method = _find_key_method(hello.get("authMethods"), environment)
         if method and any(vendor.needs_key_selected(method, environment) for vendor in VENDORS):

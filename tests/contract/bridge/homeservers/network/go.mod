@@ -1,6 +1,6 @@
 module pager
 
-go 1.25.0
+go 1.27
 
 require (
 	go.mau.fi/util v0.10.0
