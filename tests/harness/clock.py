@@ -182,7 +182,9 @@ class MovableClock:
         frame = find_package_caller()
         if frame is None:
             return call_at_real_time(loop, when, callback, *args, context=context)
-        length_s = round(when - loop.time(), 6)
+        left_s = when - loop.time()
+        # A float's remainder must take time too, or its owner would wait for it again and again.
+        length_s = max(round(left_s, 6), 1e-6) if left_s > 0 else 0
         timer = Timer(loop, length_s, callback, args, context, frame=frame, clock=self)
         self.timers[id(timer)] = timer
         timer.arm()

@@ -84,7 +84,7 @@ class Addressing:
     async def select_undelivered(self, found: Sequence[Any]) -> list[Any]:
         """Keep only the events that no transaction contained: the others are already handled."""
         # `age` stopped counting when the event was fetched, so the timestamp is used instead.
-        usable = [
+        usable: list[dict[str, Any]] = [
             {**event, "age": None, "unsigned": as_dict(event, "unsigned") | {"age": None}}
             for event in found
             if as_id(event.get("event_id"))

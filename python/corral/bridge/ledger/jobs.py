@@ -201,8 +201,9 @@ class Control:
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Control":
-        converted = {"kind": ControlKind(row["kind"]), "state": ControlState(row["state"])}
-        return cls(**_pick_fields(cls, row) | converted)
+        values = _pick_fields(cls, row)
+        values.update(kind=ControlKind(row["kind"]), state=ControlState(row["state"]))
+        return cls(**values)
 
     @property
     def open(self) -> bool:

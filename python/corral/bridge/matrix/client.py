@@ -31,7 +31,6 @@ from corral.bridge.matrix.fields import as_dict, as_int, as_list, has_relation, 
 from corral.bridge.matrix.ghost_clients import CONNECT_TIMEOUT_S as CONNECT_TIMEOUT_S  # noqa: PLC0414  re-exported
 from corral.bridge.matrix.ghost_clients import DEVICE_ID as DEVICE_ID  # noqa: PLC0414  re-exported
 from corral.bridge.matrix.ghost_clients import Account as Account  # noqa: PLC0414  re-exported
-from corral.bridge.matrix.ghost_clients import AnswerT as AnswerT  # noqa: PLC0414  re-exported
 from corral.bridge.matrix.ghost_clients import GhostClients, require_str
 from corral.bridge.matrix.ghost_clients import Options as Options  # noqa: PLC0414  re-exported
 from corral.bridge.matrix.ghost_clients import Pinged as Pinged  # noqa: PLC0414  re-exported

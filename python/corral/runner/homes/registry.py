@@ -20,7 +20,7 @@ from corral.runner.projects.rights import list_private_folders
 from corral.runner.protocol import late
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
-from corral.runner.protocol.plan import AcpPlan, ExecPlan, ProgramPlan
+from corral.runner.protocol.plan import AcpPlan, ExecPlan
 from corral.runner.replies.redaction import LOGIN_FILES
 from corral.runner.sandbox.confinement import HomesPlan, Sandbox
 from corral.runner.storage import records
@@ -116,7 +116,7 @@ class Homes:
         name = self.read_name(channel) or OWNER
         return None if name == OWNER else self._locate_home(name).with_name("work")
 
-    def enter(self, plan: ProgramPlan, channel: Channel | None) -> tuple[ProgramPlan, Launcher]:
+    def enter[P: ExecPlan | AcpPlan](self, plan: P, channel: Channel | None) -> tuple[P, Launcher]:
         """Without a conversation, the home is read-only, and has only what everybody sees."""
         launcher = copy.copy(self._launcher)
         originals = list_private_folders(self._projects)

@@ -101,8 +101,8 @@ class Channel:
             return {}
         return record if isinstance(record, dict) else {}
 
-    def write_record(
-        self, name: records.Record[records.Fields], record: records.Fields, *, flush: bool
+    def write_record[Fields](
+        self, name: records.Record[Fields], record: Fields, *, flush: bool
     ) -> None:
         _replace(self.locate_record(name), json.dumps(record).encode(), flush=flush)
 

@@ -20,7 +20,7 @@ from corral.runner.supervision.verify_exit import Scanner
 
 if TYPE_CHECKING:
     from corral.runner.protocol.messages import PrepareRequest
-    from corral.runner.protocol.plan import ProgramPlan
+    from corral.runner.protocol.plan import AcpPlan, ExecPlan
     from corral.runner.storage.directories import Channel
 
 
@@ -37,9 +37,9 @@ class HomeLookup(Protocol):
 
     def has_home(self, channel: "Channel") -> bool: ...
 
-    def enter(
-        self, plan: "ProgramPlan", channel: "Channel | None"
-    ) -> "tuple[ProgramPlan, Launcher]": ...
+    def enter[P: ExecPlan | AcpPlan](
+        self, plan: P, channel: "Channel | None"
+    ) -> "tuple[P, Launcher]": ...
 
     def locate_directory(self, channel: "Channel") -> Path | None: ...
 
@@ -78,9 +78,7 @@ class Launcher:
         if sandbox is not None:
             remove_abandoned(sandbox.temporary_root)
 
-    def enter_home(
-        self, plan: "ProgramPlan", channel: "Channel | None"
-    ) -> "tuple[ProgramPlan, Launcher]":
+    def enter_home(self, plan: P, channel: "Channel | None") -> "tuple[P, Launcher]":
         """Return the plan and the launcher for a conversation's processes, or for nobody's."""
         return self.homes.enter(plan, channel) if self.homes else (plan, self)
 

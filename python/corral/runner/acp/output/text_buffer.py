@@ -1,7 +1,8 @@
 """The text of one reply while it is written: its paragraphs, its size limit, and no secrets."""
 
 import codecs
-import os
+import operator
+from itertools import takewhile
 
 from corral.runner.acp.output.passages import Passages
 from corral.runner.replies.markdown import close_fence
@@ -95,8 +96,8 @@ class TextBuffer:
         redacted = self._secrets.redact(written)
         if redacted != written:
             self.text[start:] = redacted
-            unchanged = os.path.commonprefix([written, redacted])  # noqa: RUF071  no paths
-            self.passages.merge_from(start + len(unchanged), len(self.text))
+            unchanged = sum(takewhile(bool, map(operator.eq, written, redacted)))
+            self.passages.merge_from(start + unchanged, len(self.text))
 
     def _end_paragraph(self) -> None:
         """Close an open code block too, so that what follows never reads as part of a command."""
