@@ -70,11 +70,7 @@ def test_pins_match_their_inputs(name: str) -> None:
 
 def test_ceiling_holds_all_of_runtime() -> None:
     """So that an environment with what the tests need serves the demo, too."""
-    runtime, ceiling = (
-        (REQUIREMENTS / f"{name}.txt").read_text().replace("\\\n", " ").splitlines()
-        for name in ("runtime", "ceiling")
-    )
-    assert set(runtime) < set(ceiling)
+    assert pins("runtime").items() < pins("ceiling").items()
 
 
 @pytest.mark.parametrize("name", list(asked_for(REQUIREMENTS / "test.in")))

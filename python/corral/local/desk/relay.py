@@ -16,6 +16,8 @@ import tty
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
+from corral.core.system import procfs
+
 KEYBOARD: Final = 0
 SCREEN: Final = 1
 CHUNK_BYTES: Final = 64 * 1024
@@ -80,7 +82,7 @@ def run_program(
 
 def _relay(pid: int, outer: int, filter_output: Callable[[bytes], bytes]) -> None:
     """Copy both ways until the program exits, or the user's terminal closes."""
-    exited = os.pidfd_open(pid)
+    exited = procfs.pidfd_open(pid)
     os.set_blocking(outer, False)
     typed = b""
     wait_s = None

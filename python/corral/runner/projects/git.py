@@ -49,6 +49,8 @@ class Git:
         self.clones_directory = plan.clones_directory
         self.homes = launcher.homes
         self._source_plan = plan
+        self._plan: AcpPlan
+        self._launcher: Launcher
         self._plan, self._launcher = launcher.enter_home(plan, channel)
 
     def enter_home(self, channel: Channel) -> "Git":

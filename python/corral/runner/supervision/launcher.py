@@ -78,7 +78,9 @@ class Launcher:
         if sandbox is not None:
             remove_abandoned(sandbox.temporary_root)
 
-    def enter_home[P: ExecPlan | AcpPlan](self, plan: P, channel: "Channel | None") -> "tuple[P, Launcher]":
+    def enter_home[P: ExecPlan | AcpPlan](
+        self, plan: P, channel: "Channel | None"
+    ) -> "tuple[P, Launcher]":
         """Return the plan and the launcher for a conversation's processes, or for nobody's."""
         return self.homes.enter(plan, channel) if self.homes else (plan, self)
 
