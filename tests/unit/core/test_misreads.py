@@ -23,6 +23,8 @@ def test_both_readings_say_when_they_run():
     ("when", "task", "others"),
     [
         ("at 5pm", "deploy tomorrow.", ["at 5pm tomorrow: deploy."]),
+        ("at 5pm", ":tada: deploy on Friday", ["at 5pm on Friday: :tada: deploy"]),
+        ("at 5pm", ":) deploy on Friday", ["at 5pm on Friday: :) deploy"]),
         ("at 5pm", "deploy next Friday", ["at 5pm Friday: deploy"]),
         ("at 5pm", "deploy on March 3rd please", ["at 5pm on March 3rd: deploy please"]),
         ("at 5pm", "deploy on 2026-04-01", ["at 5pm on 2026-04-01: deploy"]),
@@ -77,6 +79,7 @@ def test_a_zone_that_is_not_read_gets_an_example():
         "at 5pm prepare the Friday release, my 9am meeting and notes on the Monday standup",
         "at 5pm check every file, run the test 3 times, and watch it for 5 minutes",
         "at 5pm summarise what we did this week",
+        "at 5pm : deploy on Friday",
         "in 20m list what is due today",
         "in 20m convert the logs to UTC",
         "every friday at 5pm deploy on Friday",

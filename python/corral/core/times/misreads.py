@@ -147,7 +147,7 @@ def find_doubt(text: str, now: datetime, time_zone: str) -> Doubt | None:
     """Check a request of the form `WHEN TASK`. Raises `RecurrenceError` if WHEN is invalid."""
     _, _, task = parse_when(text, now, time_zone)
     when = text.rstrip().removesuffix(task).strip()
-    if when.endswith(":") or task.startswith(":"):
+    if when.endswith(":") or re.match(r":\s", task):  # `:tada:` is part of the task
         return None
     rivals = _find_rivals(when, task, now, time_zone)
     if not rivals:
@@ -190,7 +190,7 @@ def _move_into_time(
         if before[-1:] + after[:1] in ("()", '""'):
             before, after = before[:-1], after[1:]
         task = before.rstrip(" ,") + after
-    task = task.lstrip(" ,;:.").strip()
+    task = re.sub(r"^(?:[ ,;.]|:(?!\S))+", "", task).strip()
     if not task:
         return None
     return _read(" ".join(phrases.split_clauses(merged)), task, now, time_zone)
