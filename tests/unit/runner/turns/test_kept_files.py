@@ -104,6 +104,17 @@ async def test_ignored_files_return_only_to_their_conversation(shop, runner):
     assert not list(shop.kept.iterdir())
 
 
+@ci
+async def test_a_vendor_folder_is_left_out_only_if_a_package_manager_filled_it(shop):
+    clone = await shop.enter("night")
+    results = ["out/ruby/vendor/notes", "out/vendor/prices.csv"]
+    packages = ["go/vendor/modules.txt", "php/vendor/autoload.php", "ruby/vendor/bundle/gem"]
+    for name in (*results, *(f"out/{name}" for name in packages)):
+        write(clone / name, "text")
+    await shop.enter("other")
+    assert shop.list_archived() == results
+
+
 async def test_restoring_overwrites_nothing_and_follows_no_link(shop, runner):
     clone = await shop.leave_result("night")
     for name in ("out/linked/file", "out/file/below", "out/dangling", "out/free"):

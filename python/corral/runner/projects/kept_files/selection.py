@@ -5,6 +5,7 @@ import os
 import stat
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path, PurePath
 from typing import Final
 
@@ -22,10 +23,12 @@ _DEPENDENCY_FOLDERS: Final = frozenset((
     "node_modules", "bower_components", ".pnpm-store", ".yarn", ".npm", ".turbo", ".parcel-cache",
     ".next", ".nuxt", ".svelte-kit", ".venv", "venv", "site-packages", "__pypackages__", ".eggs",
     "__pycache__", ".mypy_cache", ".pytest_cache", ".ruff_cache", ".hypothesis", ".tox", ".nox",
-    "vendor", ".bundle", "Pods", ".gradle", ".m2", ".terraform", ".dart_tool", ".stack-work",
+    ".bundle", "Pods", ".gradle", ".m2", ".terraform", ".dart_tool", ".stack-work",
     ".zig-cache", ".direnv", ".devenv", ".ccache", ".cache",
 ))  # fmt: skip
-_DEPENDENCY_MARKS: Final = ("CACHEDIR.TAG", "pyvenv.cfg")  # as in Cargo's `target`, and any venv
+# As in Cargo's `target`, any venv, and a vendored crate.
+_DEPENDENCY_MARKS: Final = ("CACHEDIR.TAG", "pyvenv.cfg", ".cargo-checksum.json")
+_VENDOR_MARKS: Final = ("modules.txt", "autoload.php")  # Go's and Composer's
 # A clone with untracked files is never removed, so all that git does not track is ignored. The tag
 # before each name protects a leading space.
 _LIST_UNTRACKED: Final = ("ls-files", "-z", "-t", "--others", "--directory")
@@ -123,7 +126,7 @@ class _Search:
         shown = f"{name}/" if is_folder else name
         if ".git" in PurePath(name).parts:  # with only its smallest files, it would be damaged
             self.left_out[shown] = "a repository"
-        elif not _DEPENDENCY_FOLDERS.isdisjoint(shown.split("/")[:-1]):
+        elif self._has_dependencies(shown.split("/")[:-1]):
             self.dependencies.append(shown)
         elif stat.S_ISREG(status.st_mode):
             self.files.append((status.st_size, name))
@@ -134,3 +137,17 @@ class _Search:
         else:
             return sorted(child.name for child in path.iterdir())
         return []
+
+    def _has_dependencies(self, folders: list[str]) -> bool:
+        """Whether one of these nested folders is a package manager's or a cache.
+
+        `vendor` is an ordinary word too, so that name alone is not enough.
+        """
+        if not _DEPENDENCY_FOLDERS.isdisjoint(folders) or ("vendor", "bundle") in pairwise(folders):
+            return True
+        return any(
+            os.path.lexists(self._root.joinpath(*folders[:depth], mark))
+            for depth, folder in enumerate(folders, start=1)
+            if folder == "vendor"
+            for mark in _VENDOR_MARKS
+        )
