@@ -16,7 +16,7 @@ from corral.runner.forge.journal import Entry, Step, read_entries
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GIT_ENV
 
-BRANCH = "corral/1a2b"
+BRANCH = "corral/1a2b3c4d"
 SECRET = "the-model-key"
 
 

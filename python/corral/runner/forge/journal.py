@@ -35,6 +35,7 @@ class Step(StrEnum):
     RETITLED = "retitled"
     TITLED = "titled"  # only in a home's journal; `commit` is a hash of the text
     DESCRIBED = "described"  # likewise
+    BASE_REMARKED = "base_remarked"  # only in a home's journal; `commit` is the base's name
 
 
 class Entry(NamedTuple):

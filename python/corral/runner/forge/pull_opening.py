@@ -55,7 +55,8 @@ async def open_pull(forge: Forge, command: CommandRequest) -> str:
             pull = await _create_pull(forge, command, commit)
             await asyncio.to_thread(own_texts.record_texts, forge.route, pull, has_body=True)
             outcome = "Opened."
-            remark = base_remark
+            if base_remark and await asyncio.to_thread(targets.claim_remark, forge.route, pull):
+                remark = base_remark
         elif pull.state == "open":
             pull, remark = await _update_pull(forge, command, pull)
             outcome = "Updated."

@@ -1,10 +1,15 @@
 """Check the base of a pull request: it may be in another repository, or have been merged."""
 
+import contextlib
 from urllib.parse import quote, urlencode
 
 from corral.core.errors import UsageError
 from corral.core.text import printable
+from corral.runner.forge import home_branches
 from corral.runner.forge.api.base import Forge
+from corral.runner.forge.facts import Pull
+from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.routes import find_stem
 from corral.runner.protocol.forge_route import ForgeRoute, Upstream, find_upstream
 from corral.runner.protocol.names import is_corrals_branch
 
@@ -35,6 +40,17 @@ async def resolve_base(forge: Forge, branch: str) -> str:
         f"Its base {printable(base)} looks merged. Unless the user knows that, tell them. "
         "To choose another, repeat this command with --base BRANCH."
     )
+
+
+def claim_remark(route: ForgeRoute, pull: Pull) -> bool:
+    """Whether this is the first pull request of its conversation to get the remark on its base."""
+    stem = find_stem(pull.branch)
+    entry = Entry(Step.BASE_REMARKED, commit=pull.base)
+    if entry in home_branches.read_history(route, stem):
+        return False
+    with contextlib.suppress(OSError):  # the remark is then repeated
+        home_branches.append_entries(route["home"], stem, [entry])
+    return True
 
 
 def format_opening_link(route: ForgeRoute, upstream: Upstream, branch: str) -> str:

@@ -26,4 +26,4 @@ def session_id(agent: str, source: str, channel: bytes) -> str:
 
 def is_corrals_branch(name: str) -> bool:
     """Whether this is a conversation's branch, `corral/ID` or `corral/ID-…`."""
-    return name.startswith("corral/")
+    return re.fullmatch(r"corral/[0-9a-f]{8}(-.*)?", name) is not None

@@ -7,7 +7,7 @@ from corral.runner.protocol.forge_route import Upstream
 from tests.harness.forge.mocks import GitHubMock, MockPull
 from tests.harness.forge.pull_commands import BRANCH, start_agent
 
-EARLIER = "corral/9f8e"
+EARLIER = "corral/9f8e7d6c"
 
 
 @pytest.fixture
@@ -46,12 +46,19 @@ def merge_base(forge, base):
     forge.end_pull(1, "merged")
 
 
-def test_a_released_branch_stays_the_base_and_the_model_is_told_once(agent, forge):
-    merge_base(forge, "develop")
-    agent.route.update(base="develop", is_base_derived=True)
-    assert "develop looks merged" in agent.open()
-    assert forge.pulls[1].base == "develop"
+@pytest.mark.parametrize(
+    "base", ["develop", pytest.param("corral/next", marks=pytest.mark.suite("ci"))]
+)
+def test_a_released_branch_stays_the_base_and_the_model_is_told_once(agent, forge, base):
+    merge_base(forge, base)
+    agent.route.update(base=base, is_base_derived=True)
+    assert f"{base} looks merged" in agent.open()
+    assert forge.pulls[1].base == base
     assert "looks merged" not in agent.open()
+    agent.git("switch", "-qc", f"{BRANCH}-2")
+    agent.push()
+    assert "looks merged" not in agent.open()
+    assert forge.pulls[2].base == base
 
 
 @pytest.mark.parametrize(
