@@ -104,8 +104,6 @@ def _list_excluded(host: LocalHost) -> set[Path]:
 
 def _resolve_paths(config: read.ConfigFile, directory: Path) -> Tables:
     """Return the deployment's tables, such that they mean the same in another folder."""
-    if config.generated and os.access(config.path, os.F_OK):
-        config = read.ConfigFile.read(config.path)
     tables = dict(config.tables)
     folder = config.path.parent
     for key in tables.keys() & description.NAMED_TABLES:

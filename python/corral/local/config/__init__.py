@@ -5,8 +5,9 @@
                                    flags, as edits    +-> findings, which the command prints
 
 read   Find the file, and what earlier starts of any release have left.
-patch  Apply the edits to its tables. The result is a `Configuration`.
-check  Yield findings about that result. A check neither prints nor writes.
+patch  Apply the edits to its tables.
+check  `configure` validates the tables, and plans a `Configuration` for this machine. The checks
+       yield findings about it, and neither print nor write.
 write  Store what the next start needs, under the deployment's lock.
 
 Nothing here prints. The other steps pass their findings to the command's `report`, and a mistake

@@ -37,11 +37,9 @@ def patch_program(table: Tables, name: str, patch: Patch) -> Tables:
 
 
 def _replace_program(table: Tables, program: Tables, name: str, patch: Patch) -> Tables:
-    folder = patch.path.parent
-    copied = expanded_presets.find_preset(table)
-    if copied and not _has_program(table, program, folder):
-        table = expanded_presets.fold_preset(table, copied)
-    if _has_program(table, program, folder):
+    if not _has_program(table, program, patch.folder):
+        table = expanded_presets.fold_copy(table)
+    if _has_program(table, program, patch.folder):
         return table
     table = program | omit(table, (*agents.PROGRAM_NAMING_KEYS, "url"))
     invalid = agents.list_inapplicable_keys(table)
@@ -60,7 +58,7 @@ def patch_settings(table: Tables, name: str, patch: Patch) -> Tables:
     """Return the table with the other edits. Raises `UsageError` if one does not apply to it."""
     for edit in patch.select(Target.AGENT):
         _check_kind(table, edit)
-    is_trial = patch.generated and not patch.amends  # flags replace what the last start had
+    is_trial = patch.file.generated and not patch.amends  # flags replace what the last start had
     changes = omit(patch.read(Target.AGENT), _SWITCHES)
     if "system" in changes and "model_url" not in table:
         changes["command"] = set_system_prompt(table["command"], changes.pop("system"))
@@ -72,8 +70,7 @@ def patch_settings(table: Tables, name: str, patch: Patch) -> Tables:
         changes["projects"] = _patch_projects((table | changes).get("projects", {}), edit)
     changes |= _choose_switches(table, patch)
     if patch.unattended:
-        for edit in unattended.list_edits(table | changes, patch.path.parent):
-            changes[edit.key] = edit.value
+        changes |= unattended.choose_settings(table | changes, patch.folder)
 
     table = table | changes
     if is_trial and table.get("sandbox") is False:
@@ -181,7 +178,7 @@ def _note_inherited_keys(unchanged: Tables, name: str, patch: Patch) -> None:
     if unchanged.get("working_directory") == str(Path.cwd()):
         expected.add("working_directory")
     if program and (kept := omit(unchanged, expected)):
-        patch.report(note(f"agents.{name} keeps {', '.join(kept)} from {patch.path}"))
+        patch.report(note(f"agents.{name} keeps {', '.join(kept)} from {patch.file.path}"))
 
 
 def warn_of_other_agents(tables: Tables, name: str, patch: Patch) -> None:

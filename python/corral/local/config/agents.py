@@ -118,21 +118,17 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
     source = pick(table, SOURCE_KEYS)
     defaults = render_source("agent", "a2a")
     strictjson.parse(SourceConfig, _to_json(defaults | source | {"runner": runner}))
-    env_files = [locate(file, folder) for file in local.env_files]
     _check_isolation(table, local)
-    names_sandbox = "sandbox" in table or local.isolate
     if has_sandbox(table) and "command" not in runner:
         raise ConfigError(
             f'sandbox: cannot confine kind = "{runner["kind"]}", for which Corral starts no program'
         )
-    if (local.sandbox_readable or local.sandbox_writable) and not names_sandbox:
-        raise ConfigError("sandbox: must be true for sandbox_readable and sandbox_writable")
-    if (local.sandbox_tools or local.sandbox_variables) and not names_sandbox:
-        raise ConfigError("sandbox: must be true for sandbox_tools and sandbox_variables")
-    if local.sandbox_instructions and not names_sandbox:
-        raise ConfigError("sandbox: must be true for sandbox_instructions")
+    for keys in (SANDBOX_LISTS, ("sandbox_tools", "sandbox_variables"), ("sandbox_instructions",)):
+        if any(map(table.get, keys)) and "sandbox" not in table and not local.isolate:
+            raise ConfigError(f"sandbox: must be true for {' and '.join(keys)}")
     if local.sandbox_variables.keys() - installations.VARIABLES:
         raise ConfigError(f"sandbox_variables: takes only {', '.join(installations.VARIABLES)}")
+    env_files = [locate(file, folder) for file in local.env_files]
     agent = OwnAgent(
         runner, directory, env=list(local.env), env_files=env_files, source=source, chat=local.chat
     )

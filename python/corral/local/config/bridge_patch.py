@@ -3,7 +3,7 @@
 import copy
 from typing import Final
 
-from corral.local.config import accounts, agents
+from corral.local.config import account_patch, accounts, agents
 from corral.local.config.description import BRIDGE_DEFAULTS, NAMED_TABLES, REMOVABLE
 from corral.local.config.edits import Edit, Patch, Target
 from corral.local.config.toml_text import Tables, omit
@@ -13,20 +13,18 @@ from corral.local.stack.bridge import A2A_NAME
 _SERVER_PREFIXES: Final = ("token_", "api_key_", "oauth_", "idempotent", "endpoint")
 
 
-def patch_bridge(tables: Tables, agent: str, patch: Patch) -> Tables:
-    """Return the patched tables. The named `agent` gets the account and new jobs."""
-    tables = copy.deepcopy(tables)
-    saved = patch.recalled if patch.amends else patch.written
+def patch_bridge(tables: Tables, agent: str, patch: Patch) -> None:
+    """The named `agent` gets the account and new jobs."""
+    saved = patch.file.tables if patch.amends else patch.file.written
     old = saved.get("agents", {}).get(A2A_NAME, {})
     if has_server := bool(patch.select(Target.SERVER)):
         entries = tables.setdefault("agents", {})
         entries[A2A_NAME] = _patch_server(entries.get(A2A_NAME, copy.deepcopy(old)), patch)
     if patch.bridge:
         _patch_settings(tables, agent, patch)
-    accounts.patch_account(tables, agent, patch)
+    account_patch.patch_account(tables, agent, patch)
     if has_server and not old and not accounts.list_accounts(tables):  # an account has its own name
         tables["agents"][A2A_NAME].setdefault("display_name", A2A_NAME.capitalize())
-    return tables
 
 
 def _patch_server(table: Tables, patch: Patch) -> Tables:

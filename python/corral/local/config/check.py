@@ -7,9 +7,9 @@ from pathlib import Path
 
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import CorralError
+from corral.gateway.certificates import load_context
 from corral.local.config import (
     accounts,
-    agents_only,
     credentials,
     forges,
     homes,
@@ -31,7 +31,10 @@ def check_agents(
 
     If the command line `names_agent`, another agent's unset variable is only a warning too.
     """
-    agents_only.check_certificate(configuration.description.gateway)
+    gateway = configuration.description.gateway
+    if certificate := gateway.get("tls_cert_file"):
+        key = gateway.get("tls_key_file")
+        load_context(Path(certificate), Path(key) if key else None)
     for name, agent in configuration.description.agents.items():
         try:
             yield from _check_agent(name, configuration)

@@ -1,32 +1,34 @@
 """The result of the flags and the file, which a command checks, writes and starts."""
 
 import os
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from corral.core.text import printable
-from corral.local.config import description, hand_edits, saved_lists, toml_text
+from corral.local import hints
+from corral.local.config import accounts, description, last_start, sandboxes, toml_text
+from corral.local.config.declarations import AGENT_SETTINGS
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
-from corral.local.config.read import ConfigFile
+from corral.local.config.edits import Patch
+from corral.local.config.patch import Patched, apply_patch
+from corral.local.config.paths import resolve_all
+from corral.local.config.read import ConfigFile, naming_file
+from corral.local.config.saved_lists import SENDERS
 from corral.local.config.toml_text import Tables
+from corral.runner.sandbox.programs import passes_through
 
 
-@dataclass(frozen=True)
-class Configuration:
-    """What one start runs. `stored` are the tables without that start's unsaved flags."""
+@dataclass(frozen=True, kw_only=True)
+class Configuration(Patched):
+    """What one start runs."""
 
     directory: Path
     file: ConfigFile
-    stored: Tables
-    tables: Tables
     description: Description
-    flag_lists: hand_edits.FlagLists = field(default_factory=dict)  # to record
-    program_agent: str = ""  # the agent whose program is on the command line
-    is_exposed: bool = False  # the file is in a folder that a sandbox can write
-    removed: hand_edits.FlagLists = field(default_factory=dict)  # saved entries that flags replace
-    flagged_agent: str = ""  # the agent that flags such as --env change
-    former_operator: str | None = None  # the first allowed person, if --allow has removed anybody
+    is_exposed: bool  # the file is in a folder that a sandbox can write
     briefings: Mapping[str, list[str]] = field(default_factory=dict)  # from the checks, to record
 
     @property
@@ -40,24 +42,64 @@ class Configuration:
         return [name for agent in local for name in agent.variable_names]
 
     def describe_removed(self, *command: str, deleted: Sequence[str] = ()) -> list[str]:
-        """Return the last lines of a command that has saved flags, and `deleted` variables."""
-        words = [*command, "--dir", str(self.directory)]
-        accounts = self.description.accounts
-        if len(accounts) > 1 and self.flagged_agent in accounts:
-            words += ["--account", accounts[self.flagged_agent]]
-        lines = saved_lists.describe_removed(self.removed, words, deleted)
-        before = self.former_operator
-        operator = (self.description.bridge or {}).get("operator", "nobody")
-        if before and before != operator and "operator" not in self.tables["bridge"]:
-            change = f"alerts now go to {operator}; bridge.operator can name {before} again"
-            lines.insert(0, printable(change))
-        return lines
+        """Return the last lines of a `command` that has saved flags, and `deleted` variables."""
+        lines = list(self._describe_new_operator())
+        lines += [f"no agent uses {one} any more, so its saved value is deleted" for one in deleted]
+        flags = []
+        for setting, entries in self.removed.items():
+            key = setting.rpartition(".")[2]
+            restorable = [entry for entry in entries if key != "env" or entry not in deleted]
+            if restorable:
+                lines.append(f"removed from {setting}: {', '.join(restorable)}")
+            flag = "--allow" if setting == SENDERS else AGENT_SETTINGS[key].flag.name
+            for entry in restorable:
+                flags += [flag, entry]
+        if flags:
+            words = [*command, "--dir", str(self.directory)]
+            users = self.description.accounts
+            if len(users) > 1 and self.flagged_agent in users:
+                words += ["--account", users[self.flagged_agent]]
+            words += ["--add", *flags]
+            lines.append(f"to add that again: {hints.program()} {shlex.join(words)}")
+        return [printable(line) for line in lines]
+
+    def _describe_new_operator(self) -> Iterator[str]:
+        """By default, alerts go to the first allowed person."""
+        if SENDERS in self.removed and "operator" not in self.tables["bridge"]:
+            before = accounts.find_first_person(self.previous, self.description.default_agent)
+            operator = (self.description.bridge or {}).get("operator", "nobody")
+            if before and before != operator:
+                yield f"alerts now go to {operator}; bridge.operator can name {before} again"
 
     def needs_work_folder(self, name: str) -> bool:
         """The default folder is created once. An empty one must not replace one that has moved."""
         folder = self.directory / description.WORK_FOLDER / name
         is_default = self.description.agents[name].directory == str(folder)
         return is_default and not os.path.lexists(locate_mark(folder))
+
+
+def configure(patch: Patch) -> Configuration:
+    """Patch the tables, validate them and plan the sandboxes. Raises `CorralError`."""
+    file = patch.file
+    patched = apply_patch(patch)
+    last_start.check_folder(patch.directory, patched.tables)
+    # An error names the file only if a person wrote it and no flag has changed its tables.
+    is_as_written = not file.generated and patched.stored == patched.tables
+    with naming_file(file.path) if is_as_written else nullcontext():
+        described = description.describe(patched.tables, patch.folder, patch.directory)
+    if file.generated and described.demo and not described.accounts:
+        patched.stored["demo"] = patched.tables["demo"] = True
+    if patched.named_agent:
+        described = replace(described, default_agent=patched.named_agent)
+    described = sandboxes.add_plans(described, patch.directory, file.path, patch.report)
+    writable = resolve_all(patch.writable) + sandboxes.list_writable(described.agents.values())
+    return Configuration(
+        **vars(patched),
+        directory=patch.directory,
+        file=file,
+        description=described,
+        is_exposed=not file.generated and bool(writable) and passes_through(file.path, writable),
+    )
 
 
 def locate_mark(work_folder: Path) -> Path:

@@ -126,9 +126,8 @@ def describe_keyless(agent: OwnAgent) -> Keyless | None:
 
 def _check_agent(name: str, agent: Keyless, directory: Path) -> Iterator[Finding]:
     vendor = find_command_vendor([agent.program])
-    if _has_key(vendor, read_env_files(*agent.env_files)) or any(
-        map(os.path.lexists, agent.logins)
-    ):
+    has_login = any(map(os.path.lexists, agent.logins))
+    if has_login or _has_key(vendor, read_env_files(*agent.env_files)):
         return
     if any(re.search(vendor.key_sign, read_settings(Path(path))) for path in agent.settings):
         return

@@ -12,18 +12,19 @@ from corral.core.errors import ConfigError
 from corral.core.settings import load
 from corral.core.times.recurrence import find_local_zone
 from corral.gateway.settings import GatewaySettings
-from corral.local.config import accounts, agents, agents_only
+from corral.local.config import accounts, agents
 from corral.local.config.paths import locate_files
-from corral.local.config.toml_text import Tables, pick
+from corral.local.config.toml_text import Tables, omit, pick
 from corral.local.stack import agent_host
 from corral.local.stack.bridge import AGENT_NAME as ECHO
 from corral.local.stack.bridge import PERSON, SERVER_NAME, room_alias
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.protocol.names import is_name
 
+AGENTS_ONLY: Final = "agents_only"  # agents and their gateway, without a bridge
 NAMED_TABLES: Final = ("agents", "schedules", "webhooks")
 SERVICE_TABLES: Final = ("bridge", "gateway", "synapse")
-TOP_KEYS: Final = (agents_only.KEY, "demo", "synapse_database", *SERVICE_TABLES, *NAMED_TABLES)
+TOP_KEYS: Final = (AGENTS_ONLY, "demo", "synapse_database", *SERVICE_TABLES, *NAMED_TABLES)
 SYNAPSE_DATABASES: Final = ("sqlite", "postgres")
 USER: Final = f"@{PERSON}:{SERVER_NAME}"
 WORK_FOLDER: Final = "work"
@@ -75,6 +76,7 @@ MANAGED: Final[Mapping[str, tuple[str, ...]]] = {
         "daemonize",
     ),
 }
+_ELSEWHERE: Final = f"with {AGENTS_ONLY}, this belongs in the corral.toml on the bridge's machine"
 _GENERATED: Final = "generated at the first start of the deployment"
 
 
@@ -116,8 +118,12 @@ class Description:
         return [name for name in names if name not in taken]
 
 
+def is_agents_only(tables: Mapping[str, Any]) -> bool:
+    return tables.get(AGENTS_ONLY) is True
+
+
 def needs_bridge(tables: Mapping[str, Any]) -> bool:
-    if agents_only.is_set(tables):
+    if is_agents_only(tables):
         return False
     if tables.keys() & {*SERVICE_TABLES, "schedules", "webhooks", "synapse_database"}:
         return True
@@ -135,16 +141,26 @@ def check_shape(tables: Tables) -> None:
         for name, table in tables.get(key, {}).items():
             if not isinstance(table, dict):
                 raise ConfigError(f"{key}.{name}: must be in a table, written [{key}.NAME]")
-    for key in ("demo", agents_only.KEY):
+    for key in ("demo", AGENTS_ONLY):
         if not isinstance(tables.get(key, False), bool):
             raise ConfigError(f"{key}: must be true or false")
     for key in SERVICE_TABLES:
-        if agents_only.KEY in tables.get(key, {}):
-            raise ConfigError(f"{key}.{agents_only.KEY}: must be above the first table")
-    if agents_only.is_set(tables):
-        agents_only.check_tables(tables)
+        if AGENTS_ONLY in tables.get(key, {}):
+            raise ConfigError(f"{key}.{AGENTS_ONLY}: must be above the first table")
+    if is_agents_only(tables):
+        _check_agents_only(tables)
     if tables.get("synapse_database", "sqlite") not in SYNAPSE_DATABASES:
         raise ConfigError(f"synapse_database: must be one of {', '.join(SYNAPSE_DATABASES)}")
+
+
+def _check_agents_only(tables: Tables) -> None:
+    """Refuse what only a bridge applies. An ignored `allowed_senders` would admit everybody."""
+    for key in tables:
+        if key not in (AGENTS_ONLY, "agents", "gateway"):
+            raise ConfigError(f"{key}: {_ELSEWHERE}")
+    for name, table in tables.get("agents", {}).items():
+        if foreign := table.keys() & (agents.BRIDGE_KEYS - agents.PROGRAM_KEYS):
+            raise ConfigError(f"agents.{name}.{min(foreign)}: {_ELSEWHERE}")
 
 
 def describe(tables: Tables, folder: Path, directory: Path) -> Description:
@@ -157,7 +173,7 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
     gateway = locate_files(tables.get("gateway", {}), folder)
     if not needs_bridge(tables):
         _check_agents_exist(declared, names)
-        if has_gateway := agents_only.is_set(tables):
+        if has_gateway := is_agents_only(tables):
             _validate_gateway(gateway)
         first = next(iter(names), agent_host.AGENT_NAME)
         return Description(local, first, gateway=gateway, agents_only=has_gateway)
@@ -265,8 +281,7 @@ def _read_bridge_settings(tables: Tables, default_agent: str) -> dict[str, Any]:
         for name, table in tables.get(key, {}).items():
             agent = table.get("agent", default_agent)
             defaults = _address_defaults({**place, **own_defaults}, tables, agent)
-            entry = _apply_defaults(defaults, table)
-            settings.setdefault(key, {})[name] = entry
+            settings.setdefault(key, {})[name] = _apply_defaults(defaults, table)
     for name, table in tables.get("agents", {}).items():
         if entry := pick(table, agents.BRIDGE_KEYS):
             settings.setdefault("agents", {})[name] = entry
@@ -278,7 +293,7 @@ def _address_defaults(defaults: dict[str, Any], tables: Tables, agent: object) -
     if not accounts.list_accounts(tables):
         return defaults
     personal = [key for key, value in defaults.items() if value in (USER, room_alias(PERSON))]
-    others = {key: value for key, value in defaults.items() if key not in personal}
+    others = omit(defaults, personal)
     person = accounts.find_first_person(tables, agent)
     if not person:
         return others

@@ -5,10 +5,10 @@ from typing import Final
 
 from corral.bridge.settings import BridgeSettings
 from corral.core import files
-from corral.core.errors import ConfigError
 from corral.cowboy.config import load_sources
 from corral.gateway.settings import GatewaySettings
 from corral.local.config.agents import check_keys
+from corral.local.config.read import naming_file
 from corral.local.servers import config_files
 
 GENERATED: Final = (
@@ -40,7 +40,5 @@ def check_edited(directory: Path) -> None:
             load_sources(path)
         elif fields := FIELDS.get(path.name):
             keys = [key for key in config if key.removesuffix("_file") not in fields]
-            try:
+            with naming_file(path):
                 check_keys(keys, fields)
-            except ConfigError as error:
-                raise ConfigError(error.message, hint=f"in {path}") from None

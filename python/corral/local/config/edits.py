@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.errors import ConfigError
+from corral.local.config.read import ConfigFile, FlagLists
 from corral.local.config.toml_text import Tables, omit
-from corral.local.stack.findings import Report, warn
+from corral.local.stack.findings import Report, note, warn
 
 
 class Target(Enum):
@@ -44,10 +45,10 @@ class Patch:
     edits: Sequence[Edit]
     report: Report
     directory: Path  # of the deployment
-    path: Path  # of the file
-    generated: bool
-    written: Tables  # the file's own tables; a generated one has none
-    recalled: Tables  # the same, but for a generated file those of the last start
+    file: ConfigFile
+    imported: Tables  # what earlier starts add to a generated file
+    recorded: FlagLists  # the entries that earlier flags have saved in the file
+    writable: Sequence[Path]  # what existing sandboxes can write
     bridge: bool = False
     agents_only: bool = False
     unattended: bool = False
@@ -55,6 +56,11 @@ class Patch:
     adds: bool = False  # --add
     amends: bool = False  # the result replaces saved settings, of which none may be lost
     ask: Callable[[str], bool | None] | None = None  # a yes-or-no question, if a person is there
+
+    @property
+    def folder(self) -> Path:
+        """The file's paths are relative to this."""
+        return self.file.path.parent
 
     def select(self, target: Target) -> list[Edit]:
         return [edit for edit in self.edits if edit.target is target]
@@ -64,15 +70,18 @@ class Patch:
         return {edit.key: copy.deepcopy(edit.value) for edit in self.select(target)}
 
     def recall_agent(self, name: str) -> Tables:
-        table: Tables = self.recalled.get("agents", {}).get(name, {})
+        table: Tables = self.file.tables.get("agents", {}).get(name, {})
         return copy.deepcopy(table)
+
+    def note_kept(self, setting: str, entries: str) -> None:
+        self.report(note(f"{setting} keeps {entries}; to remove an entry, edit {self.file.path}"))
 
     def leave_out(self, table: Tables, keys: Collection[str], agent: str, reason: str) -> Tables:
         """Return the table without these keys. Raises `ConfigError` if a file would lose them."""
         if keys:
             problem = f"agents.{agent}: {', '.join(keys)} {reason}"
             if self.amends:
-                hint = f"{self.path} is unchanged; remove that there, and repeat"
+                hint = f"{self.file.path} is unchanged; remove that there, and repeat"
                 raise ConfigError(problem, hint=hint)
             self.report(warn(f"{problem}; this start leaves that out"))
         return omit(table, keys)

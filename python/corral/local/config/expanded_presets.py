@@ -51,6 +51,12 @@ def fold_preset(table: Tables, name: str) -> Tables:
     return folded
 
 
+def fold_copy(table: Tables) -> Tables:
+    """Return the table, folded if it is a copy."""
+    name = find_preset(table)
+    return fold_preset(table, name) if name else table
+
+
 def check_agents(tables: Tables, path: Path) -> Iterator[Finding]:
     for agent, table in tables.get("agents", {}).items():
         if name := find_preset(table):

@@ -9,13 +9,13 @@ from typing import Final
 
 from corral.core import files
 from corral.core.errors import ConfigError
-from corral.local.config import agents_only
 from corral.local.config.accounts import list_accounts
 from corral.local.config.agents import PROGRAM_KEYS, describe_agent
-from corral.local.config.description import needs_bridge
+from corral.local.config.description import AGENTS_ONLY, is_agents_only, needs_bridge
 from corral.local.config.expanded_presets import find_preset, fold_preset, read_preset
-from corral.local.config.toml_text import Tables
+from corral.local.config.toml_text import Tables, pick
 from corral.local.servers import config_files
+from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.bridge import AGENT_NAME as ECHO
 from corral.local.stack.findings import Report, note
 from corral.local.stack.own_agent import FILE_NAME, SYSTEM_OPTION, Chat, OwnAgent
@@ -51,32 +51,32 @@ def import_agent(directory: Path, report: Report) -> OwnAgent | None:
     return agent
 
 
-def import_agent_table(directory: Path, generated: Tables, report: Report) -> Tables:
-    """Return the last agent's table, which is empty if there is no agent.
+def import_tables(
+    directory: Path, generated: Tables, report: Report, *, with_agent: bool, with_bridge: bool
+) -> Tables:
+    """Return what a deployment with a `generated` file keeps: its agents and Synapse's database."""
+    tables: Tables = {}
+    if with_agent and (agent := import_agent(directory, report)):
+        last = generated.get("agents", {}).get(AGENT_NAME, {})
+        tables["agents"] = {AGENT_NAME: _choose_table(agent, last, directory)}
+    if with_bridge:
+        tables["bridge"] = {}
+        if ECHO in config_files.read_last(directory / BRIDGE_FILE).get("agents", ()):
+            tables["demo"] = True
+        if find_synapse_database(directory) == "postgres":
+            tables["synapse_database"] = "postgres"
+    return tables
 
-    `agent.json` has a preset's values of that time, so it counts only if it may differ from the
-    `generated` table in `corral.toml`.
-    """
-    agent = import_agent(directory, report)
-    if agent is None:
-        return {}
-    table = {key: value for key, value in generated.items() if key in PROGRAM_KEYS}
+
+def _choose_table(agent: OwnAgent, generated: Tables, directory: Path) -> Tables:
+    """`agent.json` has a preset's values of its time, so it counts only if it may be edited."""
+    table = pick(generated, PROGRAM_KEYS)
     if table and config_files.is_generated(directory / FILE_NAME):
         return table
     table = describe_agent(agent)
     if (preset := find_preset(table)) and preset == generated.get("preset"):
         return fold_preset(table, preset)
     return table
-
-
-def import_tables(directory: Path) -> Tables:
-    """A deployment keeps its demo agent, and Synapse its database."""
-    tables: Tables = {}
-    if ECHO in config_files.read_last(directory / BRIDGE_FILE).get("agents", ()):
-        tables["demo"] = True
-    if find_synapse_database(directory) == "postgres":
-        tables["synapse_database"] = "postgres"
-    return tables | {"bridge": {}}
 
 
 def list_last_accounts(directory: Path) -> dict[str, str]:
@@ -87,11 +87,11 @@ def check_folder(directory: Path, tables: Tables) -> None:
     """The ledger's rooms and waiting replies belong to one kind of homeserver."""
     has_accounts = bool(list_accounts(tables))
     hint = "its data is unchanged; choose another --dir"
-    if agents_only.is_set(tables) and os.access(directory / BRIDGE_FILE, os.F_OK):
+    if is_agents_only(tables) and os.access(directory / BRIDGE_FILE, os.F_OK):
         raise ConfigError(f"{directory} holds a deployment with a bridge", hint=hint)
     has_own_gateway = os.access(directory / "gateway/gateway.json", os.F_OK)
     if has_own_gateway and needs_bridge(tables):
-        raise ConfigError(f"{directory} holds a deployment with {agents_only.KEY}", hint=hint)
+        raise ConfigError(f"{directory} holds a deployment with {AGENTS_ONLY}", hint=hint)
     marks = (SYNAPSE_FILE, "credentials")
     if has_accounts and any(os.access(directory / mark, os.F_OK) for mark in marks):
         raise ConfigError(f"{directory} holds a deployment without a Matrix account", hint=hint)

@@ -10,11 +10,11 @@ from corral.core.env_files import read_env_file
 from corral.core.errors import CorralError
 from corral.local.config import description
 from corral.local.config.edits import Patch
-from corral.local.config.hand_edits import FlagLists, find_list
 from corral.local.config.paths import locate
+from corral.local.config.read import FlagLists
+from corral.local.config.saved_lists import find_list
 from corral.local.config.toml_text import Tables
 from corral.local.stack import unit_file
-from corral.local.stack.findings import note
 from corral.local.stack.location import HOMES_FOLDER
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.vendors.default import Vendor
@@ -27,17 +27,16 @@ def keep_only_keys(old: Tables, new: Tables, record: FlagLists, patch: Patch) ->
 
     They stay in the flags' `record`, so that a later flag with another key replaces them.
     """
-    path = patch.path
     directory = patch.directory
     values = unit_file.read_variables(directory)
     values |= {name: value for name, value in os.environ.items() if value}
-    for name, agent in description.read_local_agents(new, path.parent, directory).items():
+    for name, agent in description.read_local_agents(new, patch.folder, directory).items():
         table = new["agents"][name]
         env_files = find_list(old, f"agents.{name}.env_files")
         before = replace(
             agent,
             env=find_list(old, f"agents.{name}.env"),
-            env_files=[locate(file, path.parent) for file in env_files],
+            env_files=[locate(file, patch.folder) for file in env_files],
         )
         if before == agent:
             continue
@@ -51,8 +50,8 @@ def keep_only_keys(old: Tables, new: Tables, record: FlagLists, patch: Patch) ->
             setting = f"agents.{name}.{key}"
             table[key] = [*entries, *table.get(key, ())]
             record[setting] = [*entries, *record.get(setting, ())]
-            kept = f"{setting} keeps {', '.join(entries)}, because its model may have no other key"
-            patch.report(note(f"{kept}; to remove an entry, edit {path}"))
+            reason = "because its model may have no other key"
+            patch.note_kept(setting, f"{', '.join(entries)}, {reason}")
 
 
 def read_env_files(*paths: str) -> dict[str, str]:

@@ -20,6 +20,16 @@ def resolve_all(paths: Iterable[str | Path]) -> list[Path]:
     return [Path(os.path.realpath(path)) for path in paths]
 
 
+def keep_spellings(old: dict[str, Any], new: dict[str, Any], folder: Path) -> None:
+    """Put back each relative path, or one with `~`, that a flag has only made absolute."""
+    for key in old.keys() & new.keys():
+        match old[key], new[key]:
+            case dict(before), dict(after):
+                keep_spellings(before, after, folder)
+            case str(before), after if key != "command" and locate(before, folder) == after:
+                new[key] = before
+
+
 def locate_command(command: list[Any], folder: Path = Path()) -> list[Any]:
     """A program without a slash is left for the search in PATH."""
     match command:

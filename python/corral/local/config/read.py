@@ -15,7 +15,6 @@ from typing import Final, Self
 from corral.core import files
 from corral.core.errors import ConfigError, CorralError
 from corral.local.config import description
-from corral.local.config.hand_edits import FlagLists
 from corral.local.config.toml_text import Tables
 from corral.local.servers import config_files
 
@@ -25,16 +24,22 @@ COPY_NAME: Final = "config-copy"  # of that file, which is often in an agent's f
 GONE_NAME: Final = "config-gone"  # exists once that file was missing where a sandbox can write
 FLAG_LISTS_NAME: Final = "flag-lists.json"
 BRIEFINGS_NAME: Final = "briefing.json"
+FlagLists = dict[str, list[str]]  # the values of repeatable flags, by their setting's dotted key
 
 
 @dataclass(frozen=True)
 class ConfigFile:
-    """A file and its tables. `generated` ones have no tables of their own."""
+    """A file and its tables. Those of a `generated` file are the last start's."""
 
     path: Path
     tables: Tables
     generated: bool = False
     loss: str = ""  # why the tables are a copy from the last start, if they are
+
+    @property
+    def written(self) -> Tables:
+        """The tables that a person has written or saved."""
+        return {} if self.generated else self.tables
 
     @classmethod
     def read(cls, path: Path, *, may_be_missing: bool = False) -> Self:
@@ -50,8 +55,10 @@ class ConfigFile:
         """Return the file that the deployment used last."""
         path = find_path(directory)
         if path == directory / FILE_NAME:  # elsewhere, an agent could forge the generated copy
-            if not os.access(path, os.F_OK) or config_files.is_generated(path):
+            if not os.access(path, os.F_OK):
                 return cls(path, {}, generated=True)
+            if config_files.is_generated(path):
+                return cls(path, files.read_toml(path), generated=True)
             return cls.read(path)
         if not os.access(path, os.F_OK):
             problem = "is gone"
@@ -65,11 +72,6 @@ class ConfigFile:
             loss = f"{path} {problem}; using its settings of the last start ({hint})"
             return cls(path, cls.read(directory / COPY_NAME).tables, loss=loss)
         raise ConfigError(f"{path}, which describes this deployment, {problem}", hint=hint)
-
-    def recall(self) -> Tables:
-        """Return the tables, and for a generated file those of the last start."""
-        is_written = self.generated and config_files.is_generated(self.path)
-        return files.read_toml(self.path) if is_written else self.tables
 
 
 def find_path(directory: Path) -> Path:
@@ -94,12 +96,12 @@ def is_last_file(path: Path, directory: Path) -> bool:
     return not os.access(last, os.F_OK) or last.resolve() == path.resolve()
 
 
-def read_flag_lists(directory: Path) -> FlagLists:
-    """Return the entries that flags have saved, and those of unknown origin."""
-    path = directory / FLAG_LISTS_NAME
-    if not os.access(path, os.F_OK) or files.describe_loss(path):
-        return {}
-    return files.read_config(path)
+def read_flag_lists(path: Path, directory: Path) -> FlagLists:
+    """Return the entries that flags have saved in this file, and those of unknown origin."""
+    record = directory / FLAG_LISTS_NAME
+    if os.access(record, os.F_OK) and is_last_file(path, directory):
+        return {} if files.describe_loss(record) else files.read_config(record)
+    return {}
 
 
 def read_briefings(directory: Path) -> Tables:

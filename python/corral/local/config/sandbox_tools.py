@@ -1,41 +1,35 @@
 """`--sandbox-tools`: write the user's tools into an agent's table, and say what that shows."""
 
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from corral.core.diagnosis.findings import Finding
-from corral.local.config import sandboxes
+from corral.local.config import description, sandboxes
+from corral.local.config.edits import Patch
 from corral.local.config.paths import resolve_all
 from corral.local.config.toml_text import Tables
 from corral.local.stack import location
 from corral.local.stack.findings import note
-from corral.local.stack.own_agent import OwnAgent
 from corral.local.tools.discovery import Tools, find_tools
 from corral.local.tools.visibility import format_names
 from corral.runner.sandbox.confinement import SYSTEM
 from corral.runner.sandbox.layout import is_within
 
 
-def add_tools(
-    table: Tables,
-    agents: Iterable[OwnAgent],
-    untrusted: Iterable[Path],
-    readable: Iterable[str] = (),
-) -> Finding:
-    """Replace the table's tools with those on this process's PATH, outside `untrusted`.
-
-    `readable` is what the user shows to this agent. Return a note that lists the tools.
-    """
-    excluded = [*untrusted, location.find_state_folder(), *sandboxes.list_writable(agents)]
+def add_tools(tables: Tables, name: str, patch: Patch) -> None:
+    """Replace the agent's tools with those on this process's PATH that no sandbox can change."""
+    local = description.read_local_agents(tables, patch.folder, patch.directory)
+    excluded = [patch.directory, *patch.writable, location.find_state_folder()]
+    excluded += sandboxes.list_writable(local.values())
     tools = find_tools(os.environ.get("PATH", os.defpath), resolve_all(excluded))
+    table = tables["agents"][name]
     table["sandbox_tools"] = [str(path) for path in tools.paths]
     table["sandbox_variables"] = tools.variables
     for key in ("sandbox_tools", "sandbox_variables"):
         if not table[key]:
             del table[key]
-    shown = resolve_all([*SYSTEM, *tools.paths, *readable])
-    return note(*_describe_tools(tools, shown))
+    shown = resolve_all([*SYSTEM, *tools.paths, *local[name].sandbox_readable])
+    patch.report(note(*_describe_tools(tools, shown)))
 
 
 def _describe_tools(tools: Tools, shown: Sequence[Path]) -> Iterator[str]:

@@ -7,8 +7,7 @@ from typing import Any, Final
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, UsageError
 from corral.local.config import agents
-from corral.local.config.edits import Edit, Target
-from corral.local.config.expanded_presets import find_preset, read_preset
+from corral.local.config.expanded_presets import fold_copy, read_preset
 from corral.local.config.mode_warnings import select_jobs
 from corral.local.config.toml_text import Tables, omit
 from corral.local.stack.findings import brief
@@ -23,22 +22,18 @@ TURN_TIMEOUT_S: Final = 8 * 3600
 TASK_COST_MAX: Final = 25
 
 
-def list_edits(table: Tables, folder: Path) -> list[Edit]:
-    """Return the flag's edits of an isolated agent's table. The user's own values get none.
+def choose_settings(table: Tables, folder: Path) -> Tables:
+    """Return what the flag adds to an isolated agent's table. The user's own values stay.
 
     The table's paths are relative to `folder`.
     """
     if agents.read_kind(table) != "acp":
         raise UsageError("--unattended needs a coding agent", hint="add --preset or --acp")
-    preset_name = table.get("preset") or find_preset(table)
-    preset = read_preset(preset_name) if preset_name else {}
-    own = set(table)
-    if "preset" not in table:  # an earlier release may have copied the preset's values
-        own = {key for key in table if table[key] != preset.get(key)}
-
+    own = fold_copy(table)
+    preset = read_preset(own["preset"]) if own.get("preset") else {}
     settings: Tables = {"auto_continue": True, "turn_timeout_s": TURN_TIMEOUT_S}
     vendor = find_command_vendor(table.get("command") or preset.get("command", ()))
-    variables = dict(table.get("environment", {}).items() - preset.get("environment", {}).items())
+    variables = dict(own.get("environment", {}).items() - preset.get("environment", {}).items())
     has_own_default = vendor.find_default_mode(variables) != vendor.find_default_mode({})
     if (mode := _find_reviewed_mode(vendor)) and not has_own_default:
         settings["mode"] = mode
@@ -46,8 +41,7 @@ def list_edits(table: Tables, folder: Path) -> list[Edit]:
         (settings["default_project"],) = projects
     if _is_billed_by_use(table, folder):
         settings["task_cost_max"] = TASK_COST_MAX
-    unset = omit(settings, own)
-    return [Edit(Target.AGENT, key, value, "--unattended") for key, value in unset.items()]
+    return omit(settings, own)
 
 
 def _is_billed_by_use(table: Tables, folder: Path) -> bool:

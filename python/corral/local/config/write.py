@@ -142,10 +142,11 @@ def _record_flag_lists(configuration: Configuration) -> None:
     """The record describes one file, so another file starts without it."""
     directory = configuration.directory
     record = directory / read.FLAG_LISTS_NAME
-    if not read.is_last_file(configuration.file.path, directory):
+    path = configuration.file.path
+    if not read.is_last_file(path, directory):
         record.unlink(missing_ok=True)
     if lists := configuration.flag_lists:
-        write_private(record, json.dumps(read.read_flag_lists(directory) | lists))
+        write_private(record, json.dumps(read.read_flag_lists(path, directory) | lists))
 
 
 def _record_file_in_use(configuration: Configuration, *, save: bool) -> None:
@@ -170,7 +171,7 @@ def _record_file_in_use(configuration: Configuration, *, save: bool) -> None:
 def add_allowed_hosts(directory: Path, name: str, hosts: Sequence[str], report: Report) -> None:
     """Save further hosts of an isolated agent. Raises `ConfigError`."""
     file = ConfigFile.find(directory)
-    tables = file.recall()
+    tables = file.tables
     table = tables.get("agents", {}).get(name, {})
     if not table.get("isolate"):
         raise ConfigError(f"{file.path} does not isolate {name}", hint="start it with --save")

@@ -286,7 +286,7 @@ def _collect_variables(configuration: Configuration) -> dict[str, str]:
 
 def _print_replacements(configuration: Configuration) -> None:
     agents = configuration.tables.get("agents", {})
-    for name, old in configuration.file.recall().get("agents", {}).items():
+    for name, old in configuration.file.tables.get("agents", {}).items():
         new = agents.get(name)
         if new is None:
             _note(f"this replaces the agent {name} ({_name_program(old)})")

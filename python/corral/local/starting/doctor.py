@@ -58,7 +58,7 @@ def check_presets(directory: Path) -> list[Finding]:
     """Warn of each expanded preset. A start and `--check` report a file that cannot be read."""
     try:
         file = ConfigFile.find(directory)
-        return list(expanded_presets.check_agents(file.recall(), file.path))
+        return list(expanded_presets.check_agents(file.tables, file.path))
     except (CorralError, OSError):
         return []
 

@@ -13,7 +13,7 @@ from typing import Any, Final, NoReturn
 
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
-from corral.local.config import accounts, agents
+from corral.local.config import account_patch, accounts, agents
 from corral.local.config.declarations import AGENT_SETTINGS, PROJECT_SETTINGS, Setting
 from corral.local.config.edits import Edit, Target
 from corral.local.config.paths import locate, locate_command, locate_files
@@ -120,7 +120,7 @@ class CommandLine:
         given = self._given
         program = _read_program(given, self._command)
         if given.account and given.a2a and program:
-            self.refuse(accounts.ONE_AGENT)
+            self.refuse(account_patch.ONE_AGENT)
         return [
             *(Edit(Target.PROGRAM, key, value, "COMMAND") for key, value in program.items()),
             *sorted(_read_agent_edits(given), key=_rank_edit),

@@ -7,13 +7,12 @@ from pathlib import Path
 
 from corral.core.errors import UsageError
 from corral.local import terminal
-from corral.local.config import accounts, agents_only, check
-from corral.local.config.configuration import Configuration
-from corral.local.config.description import needs_bridge
+from corral.local.config import accounts, check, last_start
+from corral.local.config.configuration import Configuration, configure
+from corral.local.config.description import is_agents_only, needs_bridge
 from corral.local.config.edited import check_edited
 from corral.local.config.edits import Edit, Patch, Target
-from corral.local.config.patch import configure
-from corral.local.config.read import ConfigFile
+from corral.local.config.read import ConfigFile, read_flag_lists
 from corral.local.config.toml_text import Tables
 from corral.local.locating.lookup import Purpose, find_deployment, find_service
 from corral.local.locating.own_path import list_writable
@@ -66,7 +65,7 @@ def parse(
     _check_folder_name(given, file, directory)
 
     patch = _build_patch(line.read_edits(), given, file, directory, purpose)
-    configuration = configure(file, patch, list_writable([directory]))
+    configuration = configure(patch)
     named = line.find_named_agent()
     consents = _list_consents(given, configuration.description.accounts, named)
     _check_conflicts(line, configuration)
@@ -116,7 +115,7 @@ def _find_directory(
 
 def _choose_kind(given: Options, tables: Tables) -> str | None:
     """Return the kind of deployment that the flags and the `--config` file ask for, if any."""
-    if given.agents_only or agents_only.is_set(tables):
+    if given.agents_only or is_agents_only(tables):
         return location.AGENTS
     if given.account or accounts.list_accounts(tables):
         return location.ACCOUNT
@@ -128,13 +127,13 @@ def _choose_kind(given: Options, tables: Tables) -> str | None:
 def _choose_parts(line: CommandLine, file: ConfigFile, directory: Path) -> Options:
     """Set `agents_only` or `bridge` if the deployment has it, and refuse flags that conflict."""
     given = line.options
-    if given.agents_only or agents_only.is_set(file.recall()):
+    if given.agents_only or is_agents_only(file.tables):
         if given.bridge or given.synapse_database or given.is_plain:
             line.refuse(
                 "an --agents-only deployment takes no Matrix option, PROCESS, --agent or --server"
             )
         return replace(given, agents_only=True)
-    if needs_bridge(file.tables) or accounts.list_accounts(file.recall()):
+    if needs_bridge(file.written) or accounts.list_accounts(file.tables):
         given = replace(given, bridge=True)
     if not given.is_plain and location.has_only_bridge(directory):
         given = replace(given, bridge=True)
@@ -148,7 +147,7 @@ def _check_folder_name(given: Options, file: ConfigFile, directory: Path) -> Non
     folder_names.check_text(directory)
     if given.bridge:
         folder_names.check_for_postgres(directory)
-    if given.bridge and not (given.account or accounts.list_accounts(file.recall())):
+    if given.bridge and not (given.account or accounts.list_accounts(file.tables)):
         folder_names.check_for_synapse(directory)
     if ":" in str(directory):
         problem = f"{directory} has a colon, so agents will not find `cowboy post` on their PATH"
@@ -159,17 +158,26 @@ def _build_patch(
     edits: Sequence[Edit], given: Options, file: ConfigFile, directory: Path, purpose: Purpose
 ) -> Patch:
     amends = given.save or purpose is Purpose.INSTALL
+    imported = {}
     if file.generated:  # it holds only the last trial, unless it is the service's
         amends = directory == find_service()
+        has_program = any(edit.target is Target.PROGRAM for edit in edits)
+        imported = last_start.import_tables(
+            directory,
+            file.tables,
+            print_finding,
+            with_agent=not has_program,
+            with_bridge=given.bridge,
+        )
     may_ask = amends and purpose is Purpose.INSTALL and not given.check  # a start never waits
     return Patch(
         edits=edits,
         report=print_finding,
         directory=directory,
-        path=file.path,
-        generated=file.generated,
-        written=file.tables,
-        recalled=file.recall(),
+        file=file,
+        imported=imported,
+        recorded=read_flag_lists(file.path, directory) if edits else {},
+        writable=list_writable([directory]),
         bridge=given.bridge,
         agents_only=given.agents_only,
         unattended=given.unattended,

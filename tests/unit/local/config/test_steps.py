@@ -5,6 +5,7 @@ from pathlib import Path
 
 from corral.local import config
 from corral.local.config import check
+from corral.local.config.write import store
 from corral.local.starting import options
 
 TALKING = {"print", "input", "stdout", "stderr", "print_note", "print_warning", "ask_yes_or_no"}
@@ -12,6 +13,7 @@ WRITING = {
     *("write", "write_text", "write_bytes", "write_private", "write_generated", "write_record"),
     *("mkdir", "touch", "unlink", "rename", "hand_over", "make_private", "copy_identity"),
 }
+READING = {"read_toml", "read_config", "read_last", "read_flag_lists", "last_start", "is_generated"}
 
 
 def list_users(names):
@@ -30,6 +32,20 @@ def test_no_module_talks_to_the_user():
 
 def test_only_the_write_step_changes_files():
     assert list_users(WRITING) == {"write"}
+
+
+def test_no_patch_rule_reads_what_a_start_has_left():
+    checks = {"configuration", "credentials", "edited"}
+    assert list_users(READING) == {"read", "last_start", *checks, "write"}
+
+
+def test_a_deleted_generated_file_is_made_again_from_the_last_agent(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (directory := tmp_path / "up").mkdir()
+    first = options.parse([f"--dir={directory}", "--", "rev"]).configuration
+    store(first, print, save=False)
+    first.file.path.unlink()
+    assert options.parse([f"--dir={directory}"]).configuration.tables == first.tables
 
 
 def test_the_checks_yield_their_warnings_and_leave_no_trace(tmp_path, monkeypatch, capsys):
