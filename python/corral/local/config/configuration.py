@@ -18,6 +18,7 @@ from corral.local.config.paths import resolve_all
 from corral.local.config.read import ConfigFile, naming_file
 from corral.local.config.saved_lists import SENDERS
 from corral.local.config.toml_text import Tables
+from corral.local.stack import unit_file
 from corral.runner.sandbox.programs import passes_through
 
 
@@ -82,6 +83,8 @@ def configure(patch: Patch) -> Configuration:
     """Patch the tables, validate them and plan the sandboxes. Raises `CorralError`."""
     file = patch.file
     patched = apply_patch(patch)
+    if patched.kept_variables:
+        unit_file.recall_variables(patch.directory, patched.kept_variables)
     last_start.check_folder(patch.directory, patched.tables)
     # An error names the file only if a person wrote it and no flag has changed its tables.
     is_as_written = not file.generated and patched.stored == patched.tables

@@ -48,6 +48,7 @@ class Patch:
     file: ConfigFile
     imported: Tables  # what earlier starts add to a generated file
     recorded: FlagLists  # the entries that earlier flags have saved in the file
+    saved_variables: dict[str, str]  # the service's, if the patch amends
     writable: Sequence[Path]  # what existing sandboxes can write
     bridge: bool = False
     agents_only: bool = False

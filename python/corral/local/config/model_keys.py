@@ -14,7 +14,6 @@ from corral.local.config.paths import locate
 from corral.local.config.read import FlagLists
 from corral.local.config.saved_lists import find_list
 from corral.local.config.toml_text import Tables
-from corral.local.stack import unit_file
 from corral.local.stack.location import HOMES_FOLDER
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.vendors.default import Vendor
@@ -22,14 +21,14 @@ from corral.runner.vendors.providers import find_key_provider, select_variables
 from corral.runner.vendors.registry import find_command_vendor, find_vendor
 
 
-def keep_only_keys(old: Tables, new: Tables, record: FlagLists, patch: Patch) -> None:
-    """Put such entries back into the `new` tables.
+def keep_only_keys(old: Tables, new: Tables, record: FlagLists, patch: Patch) -> list[str]:
+    """Put such entries back into the `new` tables. Return the variables that they pass.
 
     They stay in the flags' `record`, so that a later flag with another key replaces them.
     """
     directory = patch.directory
-    values = unit_file.read_variables(directory)
-    values |= {name: value for name, value in os.environ.items() if value}
+    values = patch.saved_variables | {name: value for name, value in os.environ.items() if value}
+    kept = []
     for name, agent in description.read_local_agents(new, patch.folder, directory).items():
         table = new["agents"][name]
         env_files = find_list(old, f"agents.{name}.env_files")
@@ -45,13 +44,14 @@ def keep_only_keys(old: Tables, new: Tables, record: FlagLists, patch: Patch) ->
             vendor = find_vendor(table.get("preset", ""))
         home = directory / HOMES_FOLDER / name if agent.sandbox else Path.home()
         lost = _list_lost(vendor, before, agent, values, home)
-        unit_file.recall_variables(directory, lost)
+        kept += lost
         for key, entries in _find_holders(lost, before, agent).items():
             setting = f"agents.{name}.{key}"
             table[key] = [*entries, *table.get(key, ())]
             record[setting] = [*entries, *record.get(setting, ())]
             reason = "because its model may have no other key"
             patch.note_kept(setting, f"{', '.join(entries)}, {reason}")
+    return kept
 
 
 def read_env_files(*paths: str) -> dict[str, str]:

@@ -37,6 +37,7 @@ class Patched:
     previous: Tables  # before the flags
     flag_lists: FlagLists  # to record
     removed: FlagLists  # the saved entries that flags replace
+    kept_variables: list[str]  # a model's only keys, which flags would have removed
     flagged_agent: str  # the agent that flags such as --env change
     program_agent: str  # the agent whose program is on the command line, if any
     named_agent: str  # the agent of --a2a, or else the same
@@ -61,6 +62,7 @@ def apply_patch(patch: Patch) -> Patched:
     keep_spellings(file.written, tables, patch.folder)
     lists = saved_lists.collect_lists(name, patch)
     record = _merge_lists(previous, tables, lists, patch)
+    kept = model_keys.keep_only_keys(previous, tables, record, patch) if patch.amends else []
     removed = saved_lists.find_removed(previous, tables, lists, patch.folder)
     if file.generated:
         _remember(stored, tables, lists)
@@ -70,6 +72,7 @@ def apply_patch(patch: Patch) -> Patched:
         previous=previous,
         flag_lists=record,
         removed=removed if patch.amends else {},
+        kept_variables=kept,
         flagged_agent=name,
         program_agent=program_agent,
         named_agent=named_agent,
@@ -95,7 +98,8 @@ def _recall_agent(name: str, patch: Patch) -> Tables:
     if not patch.file.generated:
         return table
     if not patch.select(Target.PROGRAM):
-        return copy.deepcopy(patch.imported.get("agents", {}).get(name, {}))
+        imported: Tables = patch.imported.get("agents", {}).get(name, {})
+        return copy.deepcopy(imported)
     return pick(table, agents.PROGRAM_KEYS) if patch.amends else {}
 
 
@@ -131,8 +135,6 @@ def _merge_lists(previous: Tables, tables: Tables, lists: FlagLists, patch: Patc
         record = saved_lists.keep_all_entries(previous, tables, lists, patch)
     elif is_lasting:
         record = saved_lists.keep_added_entries(tables, lists, patch)
-    if patch.amends:
-        model_keys.keep_only_keys(previous, tables, record, patch)
     return record if is_lasting else {}
 
 

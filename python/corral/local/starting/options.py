@@ -177,6 +177,7 @@ def _build_patch(
         file=file,
         imported=imported,
         recorded=read_flag_lists(file.path, directory) if edits else {},
+        saved_variables=unit_file.read_variables(directory) if amends else {},
         writable=list_writable([directory]),
         bridge=given.bridge,
         agents_only=given.agents_only,

@@ -13,7 +13,10 @@ WRITING = {
     *("write", "write_text", "write_bytes", "write_private", "write_generated", "write_record"),
     *("mkdir", "touch", "unlink", "rename", "hand_over", "make_private", "copy_identity"),
 }
-READING = {"read_toml", "read_config", "read_last", "read_flag_lists", "last_start", "is_generated"}
+READING = {
+    *("read_toml", "read_config", "read_last", "read_flag_lists"),
+    *("last_start", "is_generated", "unit_file"),
+}
 
 
 def list_users(names):
@@ -35,7 +38,7 @@ def test_only_the_write_step_changes_files():
 
 
 def test_no_patch_rule_reads_what_a_start_has_left():
-    checks = {"configuration", "credentials", "edited"}
+    checks = {"configuration", "credentials", "edited", "sandboxes"}
     assert list_users(READING) == {"read", "last_start", *checks, "write"}
 
 
