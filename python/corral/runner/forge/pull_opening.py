@@ -55,8 +55,9 @@ async def open_pull(forge: Forge, command: CommandRequest) -> str:
             pull = await _create_pull(forge, command, commit)
             await asyncio.to_thread(own_texts.record_texts, forge.route, pull, has_body=True)
             outcome = "Opened."
-            if base_remark and await asyncio.to_thread(targets.claim_remark, forge.route, pull):
-                remark = base_remark
+            if base_remark:
+                is_first = await asyncio.to_thread(targets.claim_remark, forge.route, pull)
+                remark = base_remark if is_first else ""
         elif pull.state == "open":
             pull, remark = await _update_pull(forge, command, pull)
             outcome = "Updated."
