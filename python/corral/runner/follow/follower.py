@@ -37,6 +37,7 @@ RESET_WAIT_MAX_MS: Final = 6 * 3_600_000  # no retry waits longer for a usage li
 SIGHTING_FRESH_MS: Final = 75_000  # a running `cowboy pr wait` reads more often than this
 SHOWN_MAX: Final = 5000
 UPKEEP_INTERVAL_S: Final = 3600.0
+TERMINAL_INTERVAL_S = 5.0
 
 
 class BusyConversation(NamedTuple):
@@ -90,6 +91,7 @@ class Follower:
         labels = channels / f"labels-{agent}" / source
         self._label_poller = LabelPoller(labels, context, spool)
         self._tasks: list[asyncio.Task[None]] = []
+        self._terminals: dict[Path, asyncio.Task[None]] = {}  # by conversation
         self._in_commands: set[Path] = set()  # conversations whose next reply is not the model's
 
     def start(self) -> None:
@@ -123,10 +125,30 @@ class Follower:
 
     async def close(self) -> None:
         """Stop polling."""
-        for task in self._tasks:
+        tasks = [*self._tasks, *self._terminals.values()]
+        for task in tasks:
             task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        if tasks:
+            await asyncio.wait(tasks)
+
+    def watch_terminal(self, channel: Channel, is_open: Callable[[], bool]) -> None:
+        """Follow what the conversation's terminal pushes and opens, until that is closed.
+
+        A terminal sends no message, at which its push log would be read.
+        """
+        if channel.directory not in self._terminals:
+            task = asyncio.create_task(self._read_terminal_pushes(channel, is_open))
+            self._terminals[channel.directory] = report_errors(task)
+
+    async def _read_terminal_pushes(self, channel: Channel, is_open: Callable[[], bool]) -> None:
+        try:
+            may_push = True
+            while may_push:
+                await asyncio.sleep(TERMINAL_INTERVAL_S)
+                may_push = is_open()  # asked first, so that the last push is read too
+                self._tracker.catch_up(channel)
+        finally:
+            del self._terminals[channel.directory]
 
     def list_faults(self) -> list[Finding]:
         """Return the problems of records and polls, for the doctor and the operator's alerts."""

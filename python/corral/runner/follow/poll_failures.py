@@ -2,7 +2,7 @@
 
 | What fails | At once | If it lasts |
 | --- | --- | --- |
-| The whole poll | a log line | an alert after 15 minutes |
+| The whole poll, also at a rate limit | a log line | an alert after 15 minutes |
 | The token | a log line and an alert | |
 | One pull request | a log line | a notice to its chat after three reads |
 
@@ -19,6 +19,7 @@ from corral.runner.follow.poll_messages import PollResult
 ALERT_AFTER_S = 15 * 60.0
 FAILED_READS_MAX: Final = 3  # one or two in a row can be chance
 RETRY_INTERVAL_S = 120.0  # after that, because a slow read delays the others' results
+_RATE_LIMITED: Final = "the forge's rate limit is reached"
 
 _log = logs.get("cowboy.runner")
 
@@ -49,8 +50,9 @@ class PollFailures:
                 _log.warning("forge_token_refused", project=self._project, error=result.refusal)
             self.refusal = result.refusal
         has_read = bool(result.snapshots or result.errors)
-        self._is_rate_limited = bool(result.wait_s) and not result.is_complete
-        self._record_error("" if has_read else result.error)
+        self._is_rate_limited = bool(result.wait_s) and not (result.is_complete or result.error)
+        failure = _RATE_LIMITED if self._is_rate_limited else result.error
+        self._record_error("" if has_read else failure)
         for number in result.snapshots.keys() - result.errors.keys():
             self._reads.pop(number, None)
         for number, error in result.errors.items():
@@ -87,10 +89,10 @@ class PollFailures:
         """Return why a pull request's stored facts are not being updated, or "" if they are."""
         if self.refusal:
             return "the forge refuses the token"
+        if self._is_rate_limited:
+            return _RATE_LIMITED
         if self._error:
             return "Corral cannot read the forge"
-        if self._is_rate_limited:
-            return "the forge's rate limit is reached"
         return "Corral cannot read this pull request" if self.is_failing(number) else ""
 
     def list_faults(self, check: str) -> list[Finding]:
@@ -100,5 +102,7 @@ class PollFailures:
             return [fault(check, "forge_token_refused", self.refusal, hint)]
         if self._error and mono_s() - self._since_s >= ALERT_AFTER_S:
             hint = "check the runner's proxy, DNS and certificates; following resumes by itself"
+            if self._is_rate_limited:
+                hint = "check what else uses the token's account; following resumes by itself"
             return [fault(check, "forge_polls_failing", self._error, hint)]
         return []

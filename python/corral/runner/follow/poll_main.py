@@ -269,7 +269,11 @@ class _Poll:
             async with asyncio.timeout(RETRY_TIMEOUT_S if may_take_long else READ_TIMEOUT_S):
                 snapshot = await self._read_snapshot(target)
             self._snapshots[target.number] = _validate(snapshot) if snapshot else None
+            if snapshot is None and target.snapshot:
+                self._part_error = "the forge says that it does not exist"
         except _READ_ERRORS as error:
+            if _is_outage_with_wait(error) and (self._list_requests or self._snapshots):
+                self._errors[target.number] = _describe_error(error)  # it comes last from now on
             await self._raise_unless_isolated(error)
             if isinstance(error, ForgeError) and error.status == HTTPStatus.FORBIDDEN:
                 self._refusal = str(error)
@@ -409,6 +413,13 @@ def _validate(snapshot: Snapshot) -> Snapshot:
     if len(text) > SNAPSHOT_MAX_BYTES:
         raise ValueError("the snapshot is too large")
     return named_json.decode(Snapshot, json.loads(text))
+
+
+def _is_outage_with_wait(error: Exception) -> bool:
+    """Whether this is a server's error with `Retry-After`, which allows no further request."""
+    if not isinstance(error, ForgeError):
+        return False
+    return bool(error.wait_s) and error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def _describe_error(error: Exception) -> str:

@@ -41,6 +41,7 @@ RUNNING_MAX_MS: Final = 6 * 3_600_000  # after this long, running checks are no 
 RERUN_LEAD_MS: Final = 60_000  # checks that may be rerun count as this much more overdue
 CUT_SHORT_INTERVAL_S: Final = 10.0  # after a poll that has left something due
 CLOSED_INTERVAL_MS: Final = 3_600_000  # the list does not show a merge of a closed pull request
+MISSING_MAX_MS: Final = 86_400_000  # from the notice that the forge lacks a pull request
 CHILD_TIMEOUT_S: Final = 90.0
 SPARE_REQUESTS_MAX: Final = 100  # the top of the budget, for readings that can wait or are not due
 BATCH_REQUESTS: Final = 50  # awaited after a poll was cut short, because each has overhead
@@ -307,6 +308,8 @@ class Poller:
             if record.changed_ms != earlier.changed_ms or record.reported != earlier.reported:
                 continue  # a push or a reply during the poll is newer than this snapshot
             snapshot = result.snapshots[record.number]
+            if snapshot is None and _may_reappear(record, now_ms):
+                continue
             with contextlib.suppress(OSError):  # on a full disk, the next poll reads it again
                 if snapshot is None or not _should_follow(record, snapshot):
                     self._store.remove(record)
@@ -365,6 +368,16 @@ class Poller:
             except OSError as error:
                 _log.warning("pull_event_not_stored", number=record.number, error=error.strerror)
                 return
+
+
+def _may_reappear(record: PullRecord, now_ms: int) -> bool:
+    """Whether to keep polling a pull request that the forge had, and now says does not exist.
+
+    It may be deleted, or only hidden for a while. Its chat is told before following ends.
+    """
+    if record.snapshot is None or record.is_closed or not record.address.channel:
+        return False
+    return not record.is_reported_unreadable or now_ms - record.last_event_ms < MISSING_MAX_MS
 
 
 def _should_follow(record: PullRecord, snapshot: Snapshot) -> bool:

@@ -53,6 +53,8 @@ class Desk:
         self.switching: set[str] = set()
         self.helpers: set[Conversation] = set()  # which only fork a session
         pool.roster.is_in_terminal = self.locks.is_in_use
+        for session in self.locks.list_held():  # a terminal outlives the runner
+            self.follow_terminal(session)
 
     @property
     def leaders(self) -> set[int]:
@@ -91,6 +93,12 @@ class Desk:
                 if directory == location.directory:
                     return session
         return None
+
+    def follow_terminal(self, session: str) -> None:
+        """Follow the pull requests that the conversation's terminal opens."""
+        if follower := self.pool.follower:
+            channel = self.pool.find_channel(session)
+            follower.watch_terminal(channel, lambda: session in self.locks.list_held())
 
     def read_chat(self, session: str) -> ChatRecord:
         fields = self.pool.find_channel(session).read_record(records.CHAT)

@@ -124,6 +124,7 @@ class DeskHandlers:
             return {"waits_for": "adapter"}
         forks.mark_lent(workplace.channel)
         desk.locks.mark_open(chat.session, workplace.directory)
+        desk.follow_terminal(chat.session)
         crashpoint(LENT)
         return launch
 

@@ -141,6 +141,8 @@ def following(tmp_path, clock, blockbuster, monkeypatch):
         ("/pulls/1", Response(0), "no usable response"),
         ("/pulls/1", Response(200, b"[" * 200_000), "unexpected form"),
         ("/pulls/1/reviews", LOGIN_PAGE, "no usable response"),
+        ("/pulls/1", Response(404), "does not exist"),
+        ("/pulls/1/reviews", Response(503, {}, {"Retry-After": "5"}), "HTTP 503"),
         ("/pulls/1/reviews", None, "takes too long"),
     ],
 )
@@ -182,6 +184,17 @@ async def test_one_bad_pull_request_affects_no_other_and_its_chat_is_told_once(
     assert "stale" not in (await following.list_pulls())[1]
 
 
+async def test_a_deleted_pull_request_is_dropped_a_day_after_its_notice(following):
+    await following.open()
+    following.forge.pulls.clear()
+    [notice] = await following.poll(5)
+    assert "does not exist" in notice
+    assert "stale" in (await following.list_pulls())[1]
+    await following.wait_days(1)
+    assert not await following.poll()
+    assert not following.follower._store.records
+
+
 async def test_a_spoiled_list_hides_no_pull_request(following):
     await following.open(3)
     listing = f"{following.forge.api_path}/pulls"
@@ -199,6 +212,8 @@ async def test_a_spoiled_list_hides_no_pull_request(following):
         (Response(302, b"", {"Location": "/in"}), 1),
         (Response(200, {}), 1),
         (Response(0), 1),
+        (Response(429), 3),
+        (Response(503, {}, {"Retry-After": "5"}), 1),
     ],
 )
 async def test_failing_polls_are_logged_at_once_and_alert_after_15_minutes(

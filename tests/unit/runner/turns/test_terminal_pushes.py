@@ -1,15 +1,20 @@
 """The terminal of `corral resume` pushes as its chat does."""
 
+import json
 import re
 
 import pytest
 
+from corral.runner.follow import follower
 from corral.runner.forge import lookups
 from corral.runner.network.plan import NetworkPlan
+from corral.runner.protocol.messages import Late
 from tests.harness.agents.lab import write
+from tests.lint.repository import ROOT
 from tests.unit.runner.forge.test_git_proxy import plan_mock
 from tests.unit.runner.turns import test_handoff as handoff
 from tests.unit.runner.turns.test_cloning import COMMIT, Shop
+from tests.unit.runner.turns.test_follow_ups import COWBOY
 from tests.unit.runner.turns.test_project_tokens import REMOTE, mock
 from tests.unit.runner.turns.test_second_task import confine
 
@@ -18,22 +23,30 @@ pytestmark = pytest.mark.suite("ci")
 WORK = f"echo more >>file; git add .; {COMMIT} Work; git push -q"
 
 
-async def test_a_terminal_continues_an_earlier_branch_and_its_commits_are_ours(
-    mock, runner, monkeypatch
-):
-    monkeypatch.setattr(lookups, "FORGE_TIMEOUT_S", 60)
-    shop = Shop(runner)
-    network = NetworkPlan(records=shop.home / "private")
-    confine(shop, network=network, forges={"shop": plan_mock(mock, REMOTE)})
-    write(shop.home / "secrets", f"SHOP_TOKEN={mock.token}")
-    runner.has_desk = True
-    await shop.start(f"git clone -q {mock.bare} shop; git -C shop remote set-url origin {REMOTE}")
+async def start(runner, shop):
     await runner.start(
         command=handoff.CLAUDE,
         projects={"shop": {"path": str(shop.home / "shop")}},
         default_project="shop",
         env_files=[shop.home / "secrets"],
+        late_output=True,
     )
+
+
+@pytest.fixture
+async def shop(mock, runner, monkeypatch):
+    monkeypatch.setattr(lookups, "FORGE_TIMEOUT_S", 60)
+    shop = Shop(runner)
+    network = NetworkPlan(records=shop.home / "private")
+    confine(shop, [ROOT / "python"], network=network, forges={"shop": plan_mock(mock, REMOTE)})
+    write(shop.home / "secrets", f"SHOP_TOKEN={mock.token}")
+    runner.has_desk = True
+    await shop.start(f"git clone -q {mock.bare} shop; git -C shop remote set-url origin {REMOTE}")
+    await start(runner, shop)
+    return shop
+
+
+async def test_a_terminal_continues_an_earlier_branch_and_its_commits_are_ours(mock, runner, shop):
     first = {"session": "first", **handoff.DIRECT}
     branch = re.search("Pushed `(.+?)`", await runner.say(f"sh {WORK}", **first))[1]
     mock.add_pull(branch)
@@ -50,3 +63,19 @@ async def test_a_terminal_continues_an_earlier_branch_and_its_commits_are_ours(
     told = await runner.say("show prompt", **first)
     assert f"The server has `{branch}` at `{mock.read_branch(branch)[:7]}`." in told
     assert "somebody else has pushed" not in told.lower()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_pull_request_that_a_terminal_opens_is_followed_without_a_message(
+    runner, shop, monkeypatch, restarts
+):
+    monkeypatch.setattr(follower, "TERMINAL_INTERVAL_S", 0.05)
+    await runner.say("hello", **handoff.DIRECT)
+    async with handoff.lock_chat(runner) as request:
+        await handoff.open_terminal(runner, request)
+        launch = await runner.desk["lend"](request)
+        if restarts:
+            await start(runner, shop)
+        handoff.run_terminal(launch, f"{WORK}; {COWBOY} pr open --title Cart")
+    event = json.loads((await runner.wait_for(Late)).result.pull_event)
+    assert (event["kind"], event["number"]) == ("pushed", 1)

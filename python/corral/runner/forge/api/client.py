@@ -91,6 +91,7 @@ class Client:
         self.cache: ResponseCache | None = None
         self.first_date = ""  # the `Date` header of the first response: the forge's own clock
         self._paused_until_s = 0.0
+        self._outage: ForgeError | None = None  # the server's error, if that has asked for the wait
 
     @property
     def wait_s(self) -> float:
@@ -197,7 +198,7 @@ class Client:
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send a request with the token, and yield the response. Redirects are not followed."""
         if self.wait_s:
-            raise build_limit_error(self.wait_s)
+            raise self._outage or build_limit_error(self.wait_s)
         self.requests += 1
         headers = {"Authorization": f"Bearer {self._route['token']}", "User-Agent": "Corral"}
         if etag:
@@ -226,6 +227,7 @@ class Client:
     def _pause(self, wait_s: float) -> None:
         if wait_s > self.wait_s:
             self._paused_until_s = mono_s() + wait_s
+            self._outage = None
 
     async def _read_json(self, response: aiohttp.ClientResponse) -> Any:
         """Return the response's parsed body. Raises `ForgeError` for a redirect or an error."""
@@ -260,7 +262,10 @@ class Client:
             hint = f"check that {token} has access to {self._route['repository']}"
         elif status < HTTPStatus.BAD_REQUEST:
             hint = "if the repository has moved, the operator must update the project's remote"
-        return ForgeError(f"the forge responds with {said}", status, hint=hint, wait_s=wait_s)
+        error = ForgeError(f"the forge responds with {said}", status, hint=hint, wait_s=wait_s)
+        if self.wait_s and error.is_temporary:
+            self._outage = error
+        return error
 
 
 async def _read_whole(response: aiohttp.ClientResponse) -> str:
