@@ -9,12 +9,14 @@ import pytest
 from corral.core.clock import wall_ms
 from corral.core.wire.issues import decode_label_event
 from corral.local.servers.wait import until
+from corral.runner.follow import poll_failures
 from corral.runner.follow.labels import poll_main, poller
 from corral.runner.follow.labels.rules import LabelRecord
 from corral.runner.follow.poll_messages import parse_poll_request
 from corral.runner.follow.request_budget import RequestBudgets
 from corral.runner.forge import named_json
 from tests.contract.forge.test_forge_facts import GITHUB, GITLAB, gitea, on, on_all, server
+from tests.harness.forge.mocks import Response
 
 __all__ = ["gitea", "server"]
 pytestmark = pytest.mark.suite("ci")
@@ -148,6 +150,15 @@ def test_a_kill_before_the_record_repeats_the_same_event(server, tmp_path, monke
             watch.poll()
     assert watch.poll() == [("added", number)]
     assert watch.ids == [watch.ids[0]] * 2
+
+
+@on(GITHUB)
+def test_a_lasting_rate_limit_is_a_fault(server, tmp_path, monkeypatch):
+    monkeypatch.setattr(poll_failures, "ALERT_AFTER_S", 0)
+    watch = Watch(server, tmp_path)
+    server.intercept = lambda _: Response(429)
+    assert watch.poll() == []
+    assert [fault.code for fault in watch.poller.list_faults()] == ["forge_polls_failing"]
 
 
 @on(GITHUB)

@@ -50,7 +50,7 @@ class PollFailures:
                 _log.warning("forge_token_refused", project=self._project, error=result.refusal)
             self.refusal = result.refusal
         has_read = bool(result.snapshots or result.errors)
-        self._is_rate_limited = bool(result.wait_s) and not (result.is_complete or result.error)
+        self._is_rate_limited = result.is_rate_limited
         failure = _RATE_LIMITED if self._is_rate_limited else result.error
         self._record_error("" if has_read else failure)
         for number in result.snapshots.keys() - result.errors.keys():

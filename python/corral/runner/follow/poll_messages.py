@@ -50,6 +50,11 @@ class PollResult(NamedTuple):
     errors: Mapping[int, str] = {}  # why single pull requests could not be read, or only in part
     error: str = ""  # why the poll has ended early, unless that is a refusal or a rate limit
 
+    @property
+    def is_rate_limited(self) -> bool:
+        """Whether the forge's rate limit has ended the poll early."""
+        return bool(self.wait_s) and not (self.is_complete or self.error)
+
 
 def parse_poll_request(values: Sequence[Any]) -> PollRequest:
     """Read a poll's instructions from their JSON array."""

@@ -173,10 +173,18 @@ def test_a_picture_is_shown_as_one() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["Fixed.", "Pull request 6: fixed.", "**Pull request 6:** fixed.", "Pull request 60: x"]
+    "text",
+    [
+        "Fixed.",
+        "Pull request 6: fixed.",
+        "**Pull request 6:** fixed.",
+        "Pull request 60: x",
+        "**Pull request 6**: fixed.",
+        "## Pull request 6: fixed",
+    ],
 )
 def test_a_follow_ups_reply_names_its_pull_request_once(text):
     place = locate_job("!r", "", None, "pull", "6")
     (reply,) = SAY.answer(place, text, failed=False, our_id="i")
-    assert reply["body"].count("Pull request 6:") == 1
+    assert reply["body"].replace("*", "").count("Pull request 6:") == 1
     assert reply["body"].endswith(text)

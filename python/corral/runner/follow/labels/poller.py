@@ -83,7 +83,7 @@ class LabelPoller:
             self._apply(project, record, findings)
         except OSError as error:  # the next poll finds the same
             result = PollResult(error=f"its labels cannot be recorded: {error.strerror}")
-        has_failed = bool(result.error or result.refusal)
+        has_failed = bool(result.error or result.refusal or result.is_rate_limited)
         if has_failed:
             self._failures[project].record_poll(result)
         else:
