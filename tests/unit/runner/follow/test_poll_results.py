@@ -80,7 +80,9 @@ async def test_a_poll_does_not_restore_a_record_that_was_deleted_while_it_ran(po
 async def test_a_pull_request_that_is_not_ours_to_follow_is_dropped_silently(
     polling, tmp_path, snapshot, fields
 ):
-    polling.add(see("running"), **fields)
+    record = polling.add(see("running"), **fields)
+    if snapshot is None:  # one that has been read before gets a notice
+        polling.store.save(record._replace(snapshot=None))
     polling.snapshots = {RECORD.number: snapshot}
     await polling.poller._poll()
     assert not polling.store.records
