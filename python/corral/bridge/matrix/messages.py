@@ -441,7 +441,7 @@ def _shown_parts(text: str, *, failed: bool, header: str = "") -> list[_Part]:
     clean = replace_citations(storable(text)).strip()
     if failed:
         clean = f"{FAILED}\n\n{clean}" if clean else FAILED
-    if clean.lstrip("# ").replace("**", "", 2).startswith(header):  # the agent has begun with it too
+    if clean.lstrip("# ").replace("**", "", 2).startswith(header):  # the agent has written it too
         header = ""
     whole = f"{header}\n\n{clean or NOTICES[Reason.ANSWERED]}".lstrip()
     parts, rest = _cut_parts(whole, PART_MAX_BYTES, PARTS_MAX)
