@@ -26,6 +26,18 @@ RELEASES = {
     "0.10": "6eb0c8bd",
 }
 NEWEST = list(RELEASES)[-1]  # the only one that a rollback or a running peer may have
+# The releases call these two, which some builds of Python lack. The numbers are Linux's.
+PIDFD_CALLS = """
+import os as _os, signal as _signal
+def _call(*arguments):
+    import ctypes
+    result = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), _os.strerror(ctypes.get_errno()))
+    return result
+vars(_os).setdefault("pidfd_open", lambda pid: _call(434, pid, 0))
+vars(_signal).setdefault("pidfd_send_signal", lambda pidfd, number: _call(424, pidfd, number, 0, 0))
+"""
 
 
 def list_since(first):
@@ -77,3 +89,5 @@ def install_release(name, folder):
             compileall.compile_dir(unfinished, quiet=1)
             unfinished.rename(compiled)
     shutil.copytree(compiled / "python", folder / "python", dirs_exist_ok=True)
+    with (folder / "python/corral/__init__.py").open("a") as package:
+        package.write(PIDFD_CALLS)

@@ -332,7 +332,7 @@ TABLES = st.dictionaries(st.text(), st.dictionaries(st.text(), VALUES, max_size=
 
 
 @pytest.mark.suite("ci")
-@settings(max_examples=40, deadline=None, derandomize=True)
+@settings(max_examples=40, deadline=None)
 @given(TABLES, TABLES)
 @example({}, {"\x1b": {"": ["\x1b\\e\x7f", {"a": [{}]}]}})
 def test_written_toml_reads_back(old, new):

@@ -102,7 +102,7 @@ def test_the_text_after_a_time_is_kept_whole(typed, text):
     assert read(f"{typed} {text}") == (*read(typed)[:2], text)
 
 
-@settings(derandomize=True, max_examples=600, deadline=None)
+@settings(max_examples=600, deadline=None)
 @given(st.sampled_from(UNDERSTOOD), st.sampled_from([" ", ", ", " - ", " (", "\n"]), SUFFIXES)
 @pytest.mark.suite("ci")
 def test_no_suffix_of_a_time_is_dropped_or_taken_as_text(row, gap, suffix):

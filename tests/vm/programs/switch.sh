@@ -54,7 +54,7 @@ systemd-tmpfiles --create 00-nixos.conf
 run reload "${reload[@]}"
 run restart "${restart[@]}"
 run start "${start[@]}"
-while systemctl list-jobs --no-legend | grep -q .; do sleep 0.25; done
+while [ -n "$(systemctl list-jobs --no-legend)" ]; do sleep 0.25; done
 
 failed=$(systemctl list-units --state=failed,auto-restart --plain --no-legend | cut -d ' ' -f 1)
 if [ -n "$failed" ]; then
