@@ -137,7 +137,7 @@ async def second_device(stack, person):
         await device.sync(0)
         yield device
     finally:
-        await device.client.close()
+        await device.close()
 
 
 class EncryptedStack(WarmStack):

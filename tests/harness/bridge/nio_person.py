@@ -37,7 +37,12 @@ class NioPerson:
         return self
 
     async def __aexit__(self, *_):
+        await self.close()
+
+    async def close(self):
         await self.client.close()
+        if self.client.store:
+            self.client.store.database.close()
 
     async def sync(self, timeout_ms=500):
         only = {"room": {"timeline": {"limit": 200}}}
