@@ -207,7 +207,7 @@ async def test_only_the_first_reply_names_what_is_absent_or_lost(shop):
     assert await shop.enter() == ""
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_only_notes_that_matter_follow_the_answer(shop):
     await shop.start(f"""{PLAIN}; echo .venv | tee .venv >.git/info/exclude
         git config rerere.enabled true""")
