@@ -202,7 +202,9 @@ def divide_stage(stage: Stage, selection: Selection) -> list[list[str]]:
     commands = [[*options, *rest]]
     for part in parts:
         nested = [f"--ignore={other}" for other in parts if other.startswith(f"{part}/")]
-        commands.append([*options, part, *nested])
+        # In one process, the turns would run on long after the other parts.
+        split = ["-n2"] if part == f"tests/{TURNS}" and not stage.has_workers else []
+        commands.append([*options, *split, part, *nested])
     return commands
 
 

@@ -109,7 +109,7 @@ async def test_each_day_starts_from_the_merge(shop, kind, end):
         assert "Not in" not in diff
 
 
-@QUICK
+@CI
 async def test_a_retry_and_an_ignored_file_keep_the_base_and_then_it_moves(shop):
     await push_work(shop)
     review(shop, f"{SQUASH}; {LATER}; {DELETE}")
@@ -466,7 +466,7 @@ async def test_a_checkout_that_switches_without_its_files_is_undone(shop, kind, 
     assert_on_base(shop)
 
 
-@QUICK
+@CI
 async def test_a_file_that_git_cannot_write_whole_undoes_the_move(shop):
     await push_work(shop)
     review(shop, f"{SQUASH}; seq 9999 >file; {COMMIT} Long -a")

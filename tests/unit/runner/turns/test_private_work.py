@@ -98,7 +98,7 @@ async def test_a_guest_starts_where_the_owner_does(shop, case):
     assert shop.run("git log -1 --format=%s") == expected.split()[0]
 
 
-@QUICK
+@CI
 async def test_the_owner_keeps_the_local_branches(shop):
     await shop.start(f"{PLAIN}; {PRIVATE_WORK}")
     await shop.enter(**OWNER)

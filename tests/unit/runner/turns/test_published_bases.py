@@ -126,7 +126,7 @@ async def test_an_ordinary_clone_has_no_note(shop):
     assert await shop.open(f"{PLAIN}; {MERGE}") == "🔏 Corral saw: No new push."
 
 
-@QUICK
+@CI
 async def test_a_released_branch_stays_the_base_and_both_are_told_once(shop):
     await shop.start(f"{FEATURE}; {RELEASE}")
     advice = "looks merged into origin/main, but stays the base. To choose another, set"
