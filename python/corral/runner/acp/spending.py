@@ -72,7 +72,11 @@ class Spending:
 
     async def admit(self, request: PrepareRequest) -> RunResult | None:
         """Begin a request's turn. Return a notice instead if its task may not spend."""
+        is_first = not self.account
         self._begin_turn(name_account(request), request)
+        if is_first and self._counting is not None:
+            costs = await self._counting.read_costs(self._settings.read_usage())
+            self._settings.add_lost_costs(costs)
         if not (request.order.text or request.attachments):  # only commands
             return None
         if self._obstacle:
@@ -219,6 +223,10 @@ class Spending:
                 await earlier
             self._record_total(account, await meter.start(account))
 
+        if self._settings.usage:
+            task_totals.add_task(self._settings.usage, account)
+            with contextlib.suppress(OSError):
+                self._settings.save()
         self._payer = account
         self._switch = report_errors(asyncio.create_task(switch()))
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -67,16 +68,30 @@ class Counting:
         with contextlib.suppress(OSError):
             self._locate_turn(turn).unlink()
 
-    def add_to_conversation(self, session: str, cost: TaskCost | None) -> dict[str, Any]:
-        """Return an exec conversation's usage record, after storing a task's total in it."""
-        path = self._locate_usage(session)
-        usage: dict[str, Any] = {}
-        with contextlib.suppress(OSError, ValueError):
-            usage = as_object(json.loads(path.read_bytes()))
-        if cost is not None and task_totals.store_count(usage, cost):
+    async def read_costs(self, usage: Mapping[str, Any]) -> list[TaskCost]:
+        """Return the totals of a usage record's tasks, with the calls that a kill has cut off."""
+        costs = [
+            describe_total(account, await self.accounts.read_total(account))
+            for account in task_totals.list_tasks(usage)
+        ]
+        return [cost for cost in costs if cost is not None]
+
+    def read_conversation(self, session: str) -> dict[str, Any]:
+        """Return an exec conversation's usage record."""
+        try:
+            return as_object(json.loads(self._locate_usage(session).read_bytes()))
+        except (OSError, ValueError):
+            return {}
+
+    def add_to_conversation(self, session: str, account: str, cost: TaskCost | None) -> None:
+        """Store a task, and its total so far, in an exec conversation's usage record."""
+        usage = self.read_conversation(session)
+        is_new = account not in task_totals.list_tasks(usage)
+        task_totals.add_task(usage, account)
+        has_grown = cost is not None and task_totals.store_count(usage, cost)
+        if is_new or has_grown:
             with contextlib.suppress(OSError):
-                write_durably(path, json.dumps(usage).encode())
-        return usage
+                write_durably(self._locate_usage(session), json.dumps(usage).encode())
 
     def clear_conversation(self, session: str) -> None:
         with contextlib.suppress(OSError):

@@ -9,6 +9,7 @@ from corral.core.chat import commands
 from corral.core.wire.costs import TaskCost
 from corral.runner.protocol.messages import PrepareRequest, Progress, RunOutcome, RunResult
 from corral.runner.replies.outcome import add_facts
+from corral.runner.spending import task_totals
 from corral.runner.spending.account import Total
 from corral.runner.spending.counting import Counting, describe_total
 from corral.runner.spending.task_costs import name_account, refuse_uncounted, report_running_cost
@@ -58,6 +59,7 @@ class RunCount:
         self._stop = stop
         await self._counting.admit(self._request, self._account)
         total = await self.meter.start(self._account)
+        self._counting.add_to_conversation(self._request.session, self._account, None)
         self._start_micros = total.micros
         self._is_refused = total.must_stop
         reporter = report_running_cost(self._request, self._read_cost, self._on_progress)
@@ -74,16 +76,23 @@ class RunCount:
         if total.must_stop and not is_cancelled and result.outcome not in _ANSWERS:
             result = add_facts(self._counting.describe_stop(total), nothing_ran=self._is_refused)
         spent = total.micros - self._start_micros
-        return self._add_usage(replace(result, cost_micros=spent, task_cost=self._read_cost()))
+        result = replace(result, cost_micros=spent, task_cost=self._read_cost())
+        return await self._add_usage(result)
 
-    def _add_usage(self, result: RunResult) -> RunResult:
+    async def _add_usage(self, result: RunResult) -> RunResult:
         """Keep the conversation's cost, and add it to the program's reply to `!usage`."""
         order = self._request.order
+        session = self._request.session
         if order.clears:
-            self._counting.clear_conversation(self._request.session)
-        usage = self._counting.add_to_conversation(self._request.session, result.task_cost)
+            self._counting.clear_conversation(session)
+        self._counting.add_to_conversation(session, self._account, result.task_cost)
         is_asked = order.only_call is not None and order.only_call.command is commands.USAGE
-        if not (usage and is_asked and result.outcome == RunOutcome.COMPLETED):
+        if not (is_asked and result.outcome == RunOutcome.COMPLETED):
+            return result
+        usage = self._counting.read_conversation(session)
+        for cost in await self._counting.read_costs(usage):
+            task_totals.store_count(usage, cost)
+        if "cost" not in usage:
             return result
         return replace(
             result, reply=b"%s\n%s" % (result.reply.rstrip(), format_usage(usage).encode())

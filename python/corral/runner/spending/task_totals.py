@@ -42,6 +42,15 @@ def add_amount(usage: dict[str, Any], account: str, amount: float) -> None:
     _write_micros(usage, account, _read_micros(usage, account) + round(amount * _MICROS))
 
 
+def list_tasks(usage: Mapping[str, Any]) -> list[str]:
+    return list(as_object(usage.get("tasks")))
+
+
+def add_task(usage: dict[str, Any], account: str) -> None:
+    """Name a task before its first call, so that its count can be found after a kill."""
+    add_amount(usage, account, 0)
+
+
 def store_count(usage: dict[str, Any], cost: TaskCost) -> bool:
     """Add what is new in a total that the proxy has counted. Return whether anything was."""
     grown = max(cost.micros - _read_micros(usage, cost.task), 0)

@@ -10,6 +10,8 @@ from aiohttp.test_utils import RawTestServer
 from corral.chat_agent import main as chat_agent
 from corral.core.wire.chats import Chat
 from corral.core.wire.costs import TaskCost
+from corral.runner.network.counting.files import Entry, encode_entry
+from corral.runner.network.counting.usage import Usage
 from corral.runner.protocol.messages import Forget, Go, Late, Progress, Query, RunState
 from corral.runner.spending import account
 from tests.harness.agents.lab import write
@@ -151,6 +153,25 @@ async def test_a_running_turn_and_a_lost_one_report_their_total(runner, model, s
     await model.start_runner(**settings)
     runner.table.handle(Query(((prepared.turn, 1),)))
     assert (await runner.wait_for(RunState)).task_cost == TaskCost("one", 300_000)
+
+
+@pytest.mark.parametrize(
+    ("settings", "step"), [({}, "sh "), (EXEC | {"command": ["sh", "-c", "sh; echo end"]}, "")]
+)
+async def test_usage_has_a_call_that_a_kill_has_cut_off(runner, model, settings, step):
+    await model.start_runner(**settings)
+    await runner.say(f"{step}echo started", **chat("one"))
+    await runner.stop()
+    (journal,) = runner.channels.glob("spending-*/*/*.calls")
+    journal.write_bytes(encode_entry(Entry("cut", False, Usage(model="m", output_tokens=3000))))
+    for _ in range(2):
+        await model.start_runner(**settings)
+        shown = await runner.run("!usage", **chat("two"))
+        assert b"Cost of this conversation: $0.30" in shown.reply
+        assert (shown.cost_micros, shown.task_cost) == (0, None)
+    retried = await runner.run(f"{step}sh call; echo done", **chat("one", retry=True))
+    assert retried.task_cost == TaskCost("one", 600_000)
+    assert "$0.60" in await runner.say("!usage")
 
 
 @KINDS

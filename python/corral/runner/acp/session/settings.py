@@ -1,11 +1,12 @@
 """Choose a session's model, effort and mode, and keep the choices and its usage on disk."""
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 from corral.core.crashpoints import crashpoint
+from corral.core.wire.costs import TaskCost
 from corral.runner import crashpoints
 from corral.runner.acp.session.mode_locks import ModeLocks
 from corral.runner.acp.session.selectors import MODE, MODEL, Selectors
@@ -13,6 +14,7 @@ from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import Choice, escape, find_choice, format_choices
 from corral.runner.replies.outcome import AgentError
+from corral.runner.spending.task_totals import store_count
 from corral.runner.spending.usage import change_payer, take_unreported
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
@@ -76,6 +78,18 @@ class SessionSettings:
     def read_usage(self) -> dict[str, Any]:
         """Return the current usage, which is only on disk until the agent has started."""
         return self.usage or self._channel.read_record(records.USAGE)
+
+    def add_lost_costs(self, costs: Sequence[TaskCost]) -> None:
+        """Add what a dead runner's tasks have spent since it last stored the usage.
+
+        Their own totals tell the producer of that, so no later turn reports it.
+        """
+        usage = self.read_usage()
+        unreported = usage.get("unreported", 0.0)
+        if sum(store_count(usage, cost) for cost in costs):
+            usage["unreported"] = unreported
+            with contextlib.suppress(OSError):
+                self._channel.write_record(records.USAGE, usage, flush=False)
 
     def restore_usage(self) -> None:
         """Call it before the session is loaded, when an agent may already report its total."""
