@@ -113,6 +113,22 @@ def test_an_earlier_tasks_timer_outlives_a_cap_and_pays_for_its_own_turn():
     assert script.payer == "task1"
 
 
+def test_a_cap_ends_what_the_reaction_to_the_tasks_command_has_started():
+    script = CappedScript(CLAUDE)
+    script.answer("track_command", sender=b"bob")
+    script.end(0)
+    script.take("begin_turn", "finish")
+    script.settle()
+    script.begin("track_command", "finish")
+    script.end(1)
+    script.settle()
+    script.take("begin_turn", "detach_command")
+    assert script.payer == "task2"
+    script.reach_cap()
+    script.settle()
+    assert not script.agent.list_alive()
+
+
 def test_the_rules_hold_in_a_few_orders_with_caps():
     for seed in range(100):
         CappedWorld(seed).run()
@@ -130,6 +146,6 @@ def test_an_own_turn_that_fails_during_the_caps_cancel_adds_no_notice():
 
 
 @pytest.mark.suite("full")
-def test_the_rules_hold_in_two_thousand_orders_with_caps():
-    for seed in range(2000):
+def test_the_rules_hold_in_four_thousand_orders_with_caps():
+    for seed in range(4000):
         CappedWorld(seed).run()

@@ -191,8 +191,12 @@ def _end_answer(state: State, progress: TurnProgress) -> None:
         signs.leave_prompt(state, progress)
     work.refresh(state, 0.0)
     state.emit(effects.UpdateKillNotice())
-    # Older work stays its starter's, unless this prompt has left work of its own.
-    if any(item.origin is state.prompt_origin for item in inventory.items):
+    # Older work stays its starter's, unless this prompt has left work of its own. That may have
+    # ended already, if the agent has yet to react.
+    left = list(inventory.items)
+    if (trigger := state.pending_trigger) and not state.request.is_cancelled:
+        left.append(trigger.item)
+    if any(item.origin is state.prompt_origin for item in left):
         state.background_origin = state.prompt_origin
 
 
