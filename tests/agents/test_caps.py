@@ -152,9 +152,10 @@ def test_a_subagent_stops_with_its_task(lab, agent):
     with deployment.up():
         said = deployment.say(in_subagent(agent, steps) + " THEN{{delegated}}")
         print(said)  # noqa: T201  shown if the test fails
-        deployment.wait_for_end(2)
+        cost = deployment.wait_for_end(2)  # the task's own two or three responses cost less
         requests = lab.count_requests()
         assert lines(lab.work / "steps")
+        assert cost == pytest.approx(deployment.count_paid() * PRICE, abs=CUT_OFF_MAX)
         assert deployment.count_paid() * PRICE <= 2 + 2 * 2 * PRICE
         until(lambda: "subagent" not in deployment.say("!status"), WAIT_S, "the subagent's end")
         assert lab.count_requests() == requests
