@@ -92,8 +92,11 @@ class InProcessBridge:
                         spare_connections(self.bridge._coordinator)
                     await self.stop()
 
-    async def start(self, *, scout=(), unready=None, **settings):
-        """Start or restart the bridge. `scout` has the agent's own settings."""
+    async def start(self, *, scout=(), unready=None, is_dead=bool, **settings):
+        """Start or restart the bridge. `scout` has the agent's own settings.
+
+        The wait for readiness also ends once `is_dead()`.
+        """
         await self.stop()
         given = SETTINGS | {"agents": {"scout": {"url": self.url, **dict(scout)}}} | settings
         given |= {"homeserver_url": self.url, "database": self._target.dsn}
@@ -106,12 +109,17 @@ class InProcessBridge:
         self._serving = asyncio.create_task(self.bridge._serve(self._stop))
 
         async def has_started():
+            if is_dead():
+                return True
             if self._serving.done():
                 await self.stop()  # raises the bridge's error
                 raise AssertionError("the bridge has stopped")
             return await self.bridge.ready() == unready
 
         await until_async(has_started, PATIENCE_S, unready or "readiness")
+
+    def request_stop(self):
+        self._stop.set()
 
     async def stop(self):
         serving, self._serving = self._serving, None
@@ -121,11 +129,18 @@ class InProcessBridge:
 
     async def deliver(self, event, status=200):
         """Send the bridge a transaction, and return the event's id."""
-        url = f"http://{LOOPBACK}:{self.bridge.settings.listen_port}/transactions/"
-        token, body = {"access_token": SETTINGS["hs_token"]}, {"events": [event]}
-        async with self.http.put(url + event["event_id"], params=token, json=body) as response:
-            assert response.status == status
+        assert await self.try_delivery(event) == status
         return event["event_id"]
+
+    async def try_delivery(self, event, transaction=""):
+        """Return the response's status, or None if there is no connection."""
+        url = f"http://{LOOPBACK}:{self.bridge.settings.listen_port}/transactions/"
+        url += transaction or event["event_id"]
+        token, body = {"access_token": SETTINGS["hs_token"]}, {"events": [event]}
+        with contextlib.suppress(aiohttp.ClientConnectionError):
+            async with self.http.put(url, params=token, json=body) as response:
+                return response.status
+        return None
 
     async def call_hook(self, name, body, headers):
         url = f"http://{LOOPBACK}:{self.bridge.settings.webhook_port}/hooks/{name}"
