@@ -8,6 +8,7 @@ let
     cfg = config.services.cowboy;
   };
   inherit (import ../lib) checks;
+  issueOwners = import ./issue-owners.nix { inherit lib config; };
 
   at = path: "services.a2a-gateway.${path}";
   problem = message: {
@@ -107,6 +108,7 @@ in
       ++ problemIf (cfg.clients == { }) "clients" "at least one client is required"
       ++ lib.optionals config.services.cowboy.enable absent
       ++ map problem (tokens ++ listened)
+      ++ lib.optionals config.services.cowboy.enable (map problem issueOwners)
       ++ wildcards
       ++ unbound
       ++ foreignSettings

@@ -19,8 +19,26 @@ BRIDGE = (
     'database = { createLocally = false; urlFile = "/run/secrets/database"; }; '
     'agents.a.url = "unix:/run/a2a-gateway/socket:/a2a/a/"; };'
 )
+_OWNER = "services.cowboy.agents.a.runner.projects.shop.issue_owner"
+
+
+def _label(settings: str, project: str = "") -> str:
+    """A host whose project has an `issue_label`. `settings` are the bridge's."""
+    cowboy = f"""services.cowboy = {{ enable = true; agents.a = {{ isolate = true;
+      sources.s = {{ }}; runner = {{ kind = "acp"; command = [ "x" ]; projects.shop = {{
+        path = "/srv/shop"; tokenFile = "/run/token"; issue_label = "corral"; {project} }}; }};
+    }}; }};"""
+    return gateway(
+        more=BRIDGE.replace("enable = true;", f"enable = true; {settings}"), cowboy=cowboy
+    )
+
+
+_TWO = 'settings.allowed_senders = [ "@ann:m" "@bob:m" ];'
 
 GOOD = {
+    "a label with an owner": _label(_TWO, 'issue_owner = "@bob:m";'),
+    "a label for the only person": _label(f'{_TWO} agents.a.allowed_senders = [ "@a*:m" ];'),
+    "a label for the operator": _label('settings.operator = "@ann:m";'),
     "the least": gateway(),
     "a source of another name": gateway('agents.a.source = "asked";'),
     "a token given": gateway('clients.ann.tokenFile = "/run/secrets/ann";'),
@@ -31,6 +49,16 @@ GOOD = {
 }
 
 FAILED = (
+    Host(
+        "label_without_an_owner",
+        _label(_TWO),
+        (f"{_OWNER}: must be set, because several people may use the agent",),
+    ),
+    Host(
+        "label_with_an_owner_without_access",
+        _label(_TWO, 'issue_owner = "@eve:m";'),
+        (f"{_OWNER}: @eve:m may not use the agent",),
+    ),
     Host(
         "gateway_without_anything",
         gateway(all_of_it=""),
