@@ -21,8 +21,10 @@ class Load:
     asking: int  # those that wait for an answer instead
     others: int  # people's messages, schedules and webhooks
 
-    def has_room(self, processes: int) -> bool:
+    def has_room(self, processes: int, *, one_at_a_time: bool = False) -> bool:
         """Whether one more may start, and leave a process to people if there are several."""
+        if one_at_a_time and self.working:
+            return False
         running = self.working + max(0, self.asking - processes)
         return running < max(1, processes - 1) and running + self.others < processes
 

@@ -108,7 +108,7 @@ class IssueScheduler:
     ) -> IssueTask | None:
         load = await read_load(connection, ghost)
         one_at_a_time = not self.order_per_conversation
-        if not load.has_room(processes) or (one_at_a_time and load.working):
+        if not load.has_room(processes, one_at_a_time=one_at_a_time):
             return None
         row = await connection.fetchrow(SQL["next"], ghost, one_at_a_time)
         return IssueTask.of(row) if row else None

@@ -49,11 +49,13 @@ async def _wait_for_process(run: JobRun, processes: int) -> None:
     job = run.job
     is_unsent = job.origin in FORGE_ORIGINS and job.state is State.PENDING
     was_scheduled = job.origin in ISSUE_ORIGINS and not job.retry_of
-    # In a room's one queue, its wait would hold up those people.
-    if not (processes and is_unsent and run.policy.order_per_conversation) or was_scheduled:
+    if not (processes and is_unsent) or was_scheduled:
         return
+    one_at_a_time = not run.policy.order_per_conversation
+    if one_at_a_time and job.retry_of:
+        return  # it keeps its place in the room's queue, so its wait would hold up people
     load = await run.lease.read_with(partial(read_load_ahead, job.job_id))
-    if not load.has_room(processes):
+    if not load.has_room(processes, one_at_a_time=one_at_a_time):
         await run.postpone(RETRY, NO_PROCESS)
 
 

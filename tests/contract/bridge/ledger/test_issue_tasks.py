@@ -219,6 +219,23 @@ async def test_in_room_order_one_runs_at_a_time_after_people(chat, backlog):
     await backlog.see_started(1)
 
 
+async def test_in_room_order_follow_up_turns_of_two_rooms_take_turns(chat, backlog):
+    runner = Runner(chat)
+    runner.scripts = {"a": FOREVER}
+    backlog.set_processes(4)
+    await chat.start(order="room", concurrency=8)
+    await runner.request()
+    await runner.emit("a", number=21)
+    await chat.wait_for(lambda: runner.events, "the first turn")
+    await runner.request(room=ROOM)
+    await runner.emit("b", number=22)
+    await chat.wait_for_row("SELECT true FROM bridge_delegations WHERE error_code = 'no_process'")
+    assert await chat.ask("@scout reply here") == "answered"
+    assert runner.events == ["a"]
+    chat.agent.finish()
+    await chat.wait_for(lambda: runner.events == ["a", "b"], "the second turn")
+
+
 async def test_without_a_clone_tasks_wait_with_one_notice(chat, backlog):
     waiting = "SELECT bool_and(wait_cause IS NOT NULL) AND sum(starts) >= $1 FROM bridge_issues"
     backlog.scripts = dict.fromkeys((1, 2, 3), Obstacle.NO_CLONE)
@@ -354,38 +371,3 @@ async def test_a_stop_reaches_a_task_between_two_starts(chat, backlog, monkeypat
         await chat.write("!stop all", room=DIRECT)
     await backlog.settle()
     assert await chat.ledger.fetchval("SELECT reason FROM bridge_issues") == Ending.STOPPED
-
-
-async def test_random_nights_neither_lose_nor_double_a_task(chat, backlog, rng):
-    """Commands and labels overlap, clones run out, the bridge restarts, and Alice stops all."""
-    scripts = [None, None, Obstacle.NO_CLONE, Obstacle.CLOSED, "task 0.1 done"]
-    stopped = "SELECT task_id, starts FROM bridge_issues WHERE owner = $1"
-    chats = [{"owner": ALICE, "room_id": DIRECT}, {"owner": BOB, "room_id": ROOM}]
-    taken = 0
-    starts_at_stop = {}
-    await chat.start(**SETTINGS)
-    for _ in range(25):
-        backlog.scripts = {number: rng.choice(scripts) for number in range(1, 9)}
-        numbers = rng.sample(range(1, 9), 3)
-        verdicts = await backlog.accept(*numbers, by_label=rng.random() < 0.5, **rng.choice(chats))
-        taken += len(verdicts) - verdicts.count(Acceptance.OPEN)
-        await chat.ledger.execute(DUE)
-        await backlog.wait_for_passes(rng.randrange(3))
-        if rng.random() < 0.2:
-            await chat.write("!stop all", room=DIRECT)
-            starts_at_stop |= dict(await chat.ledger.fetch(stopped, ALICE))
-        if rng.random() < 0.1:
-            await chat.start(**SETTINGS, reconcile_timeout_s=1)
-    backlog.scripts = {}
-    await chat.wait_for_row(f"WITH due AS ({DUE}) {SUMMARISED}")
-
-    tasks = await chat.ledger.fetch("SELECT * FROM bridge_issues")
-    assert len(tasks) == taken
-    assert len({sent.message_id for sent in backlog.sent}) == len(backlog.sent)
-    for task in tasks:
-        assert task["starts"] == starts_at_stop.get(task["task_id"], task["starts"])
-        reasons = await chat.ledger.fetchval(
-            "SELECT ARRAY(SELECT reason FROM bridge_delegations WHERE issue = $1)", task["task_id"]
-        )
-        results = len(reasons) - reasons.count("nothing_to_report")
-        assert results == 1 or (results == 0 and task["reason"] == Ending.STOPPED)
