@@ -73,7 +73,7 @@ def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> It
         text = f"late output of {agent} was not posted ({why}); the latest is task {task_id}"
         hint = f"corral trace {task_id}"
         if why.startswith("issue_owner"):
-            text = f"a labelled issue has started nothing for {agent} ({why})"
+            text = f"a label has started nothing for {agent} ({why}); the latest is on {task_id}"
             hint = "set issue_owner to a person with a direct chat, and add the label anew"
         yield warning("late output", "late_output_skipped", text, hint)
     if facts.ambiguous or facts.dead:

@@ -48,7 +48,8 @@ async def admit_event(
         elif event.kind is LabelKind.REMOVED:
             await _withdraw(connection, ghost, event)
         elif isinstance(chat, str):
-            await connection.execute(late.SQL["record_skip"], ghost, task.task_id, chat)
+            subject = f"issue {event.number}" if event.number else "several issues"
+            await connection.execute(late.SQL["record_skip"], ghost, subject, chat)
             _log.warning("label skipped", agent=ghost, number=event.number, reason=chat)
             result = Result.SKIPPED
         elif event.kind is LabelKind.ADDED:

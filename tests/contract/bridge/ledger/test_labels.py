@@ -55,3 +55,11 @@ async def test_without_an_owner_nothing_starts_and_the_doctor_learns_why(chat):
     await emit(chat, "banned", owner=ALICE)
     assert await chat.ledger.fetchval(why) == "issue_owner_sender_not_allowed"
     assert await chat.ledger.fetch(TASKS) == []
+
+
+async def test_the_operator_is_alerted_if_the_owner_has_no_direct_chat(chat):
+    await chat.start(allowed_senders=[ALICE, BOB], operator=ALICE)
+    await emit(chat, "bobs", owner=BOB)
+    alert = (await chat.wait_for_post("issue_owner_no_direct_chat", DIRECT))["content"]["body"]
+    assert "the latest is on issue 12" in alert
+    assert "add the label anew" in alert
