@@ -399,10 +399,16 @@ class Pool:
             if len(self.roster.open) - spared < self.plan.processes_max:
                 return
             if idle:
-                self.retire(idle[0])
+                self.retire(next(filter(_is_forge_work, idle), idle[0]))
             else:
                 reason = "other conversations needed its place; see background_max"
                 self.retire(stoppable[0], reason)
+
+
+def _is_forge_work(conversation: Conversation) -> bool:
+    """Whether it is an issue task's or a pull request's, where nobody waits for a quick reply."""
+    channel = conversation.workplace.channel
+    return channel.has_record(records.ISSUE) or channel.has_record(records.FOLLOW_UP)
 
 
 def _needs_agent(request: PrepareRequest) -> bool:

@@ -213,3 +213,11 @@ async def test_a_task_leaves_the_last_clone_and_those_of_chats(backlog):
     await backlog.send(1, "sh rm unfinished", starts=False, task="reply")
     assert await backlog.find_obstacle(2) is None
     assert await backlog.say("show cwd") == chats
+
+
+async def test_a_task_takes_the_place_of_an_ended_task_before_a_chats(runner, describe_task):
+    await runner.start(processes_max=2, projects=create_project(runner))
+    process = await runner.say("sh echo $PPID")
+    for number in (1, 2):
+        await runner.say(f"Do issue {number}.", **describe_task(number))
+    assert await runner.say("sh echo $PPID") == process
