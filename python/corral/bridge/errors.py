@@ -36,6 +36,12 @@ class NoSuchJobError(BridgeError):
     exit_code: ClassVar[int] = 66
 
 
+class WaitingTaskError(NoSuchJobError):
+    """The id belongs to an issue task that has no job yet."""
+
+    code: ClassVar[str] = "task_waiting"
+
+
 class JobStateError(BridgeError):
     """The job's state does not allow the operation."""
 

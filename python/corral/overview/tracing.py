@@ -27,7 +27,8 @@ WAKE: Final = re.compile(r"\d+-[0-9a-f]{32}")
 # The error codes for an unknown id, and for an id that matches several jobs.
 UNKNOWN: Final = frozenset({"not_found", "no_such_task", "invalid_request", "usage"})
 ENCRYPTED: Final = "encrypted_event"
-JOBLESS: Final = (ENCRYPTED, "delivery_skipped")  # the bridge has the id, but no job
+# The bridge has the id, but no job.
+JOBLESS: Final = (ENCRYPTED, "delivery_skipped", "task_waiting")
 SEVERAL: Final = "invalid_state"
 UNKNOWN_HINT: Final = (
     "check that the id is complete and has not expired; a schedule must have run once. If the "

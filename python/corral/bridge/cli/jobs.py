@@ -145,12 +145,14 @@ def list_requests(query: "Query") -> dict[str, Any]:
 
 def _load_job(any_id: str) -> dict[str, Any]:
     from corral.bridge.encryption.outcomes import explain_event
-    from corral.bridge.ledger import admin
+    from corral.bridge.ledger import admin, listing
     from corral.bridge.webhooks.store import explain_delivery
 
     per_conversation = load_settings().order == "conversation"
 
     async def fetch_job(ledger: Any) -> dict[str, Any]:
+        if waiting := await listing.explain_waiting_task(ledger, any_id):
+            raise waiting  # `issue:12` must not lead to an earlier task's job
         try:
             job_id = await admin.find_job(ledger, any_id)
             return await admin.read_job(ledger, job_id, order_per_conversation=per_conversation)

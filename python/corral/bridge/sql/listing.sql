@@ -16,6 +16,8 @@ WITH requests AS (
            room_id AS room, ghost AS agent, cause, nullif(sender, '') AS answerer,
            CASE
                WHEN terminal_at IS NOT NULL THEN CASE
+                   -- A start that has found no clone or forge. Its task waits again.
+                   WHEN reason = 'nothing_to_report' AND starts_with(error_code, 'issue_') THEN 'skipped'
                    WHEN reason IN ('answered', 'nothing_to_report') THEN 'answered'
                    WHEN state = 'ambiguous' OR reason IN ('task_unreachable', 'may_have_run')
                        THEN 'unknown'
@@ -105,6 +107,25 @@ SELECT (extract(epoch FROM start) * 1000)::bigint AS start_ms, state, requests,
   FROM (SELECT date_bin($16::interval, created_at, 'epoch') AS start, state, count(*) AS requests,
                sum(terminal_at - created_at) AS total, max(terminal_at - created_at) AS longest
           FROM matching GROUP BY 1, 2) AS buckets;
+
+-- name: waiting_tasks
+-- Issue tasks that wait, and so have no open job. It stands alone, with the columns of `page`.
+-- $1 sender, $2 room, $3 agent, $4 since, $5 until, $6 the position to start before, $7 limit
+SELECT seq AS position, task_id AS id, 'issue' AS origin, number::text AS origin_name, owner AS sender,
+       room_id AS room, ghost AS agent, 'queued' AS state, coalesce(wait_cause, state) AS reason,
+       false AS attention, NULL AS event_id, NULL AS task_id, NULL AS ended_ms, NULL AS expires_ms,
+       floor(extract(epoch FROM accepted_at) * 1000)::bigint AS at_ms
+  FROM bridge_issues
+ WHERE state = 'waiting' AND NOT summarised AND ($1::text IS NULL OR owner = $1)
+   AND ($2::text IS NULL OR room_id = $2) AND ($3::text IS NULL OR ghost = $3)
+   AND accepted_at BETWEEN $4 AND $5 AND seq < $6
+ ORDER BY seq DESC LIMIT $7;
+
+-- name: find_waiting_task
+-- By its id, or as `issue:12`.
+SELECT * FROM bridge_issues
+ WHERE state = 'waiting' AND NOT summarised AND $1 IN (task_id, 'issue:' || number)
+ ORDER BY seq DESC LIMIT 1;
 
 -- name: newest_tasks
 SELECT DISTINCT ON (ghost) task_id

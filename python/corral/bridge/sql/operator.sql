@@ -15,7 +15,7 @@ SELECT job_id, event_id, state, reason, room_id, ghost, attempts, failures, erro
 -- Find jobs by any related id. A transaction id can match several: one transaction may hold several
 -- mentions, and a homeserver may reuse the id.
 -- A merged message leads to the job that has its turn, and a retried one to its latest attempt.
--- `issue:12` leads to the latest job of that issue's tasks.
+-- `issue:12` leads to the latest job of that issue's tasks, and a task's own id to its latest.
 SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
  WHERE $1 IN (job_id, a2a_message_id, task_id, primary_event_id, edit_event_id, notice_event_id)
     OR seq IN (SELECT max(seq) FROM bridge_delegations
@@ -25,7 +25,7 @@ SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
                   WHERE origin = 'schedule' AND origin_name = $1 ORDER BY seq DESC LIMIT 1)
     OR seq IN (SELECT max(job.seq) FROM bridge_issues AS i
                  JOIN bridge_delegations AS job ON job.issue = i.task_id
-                WHERE 'issue:' || i.number = $1 AND job.origin IN ('issue', 'label')
+                WHERE $1 IN ('issue:' || i.number, i.task_id) AND job.origin IN ('issue', 'label')
                   AND job.retry_at IS NULL
                 GROUP BY i.ghost, i.repository)
     OR transaction_id IN (SELECT id FROM bridge_appservice_transactions WHERE txn_id = $1)

@@ -1,12 +1,13 @@
 -- The names of rooms, for the operator's listings.
 
 -- name: rooms
--- The rooms of the jobs, schedules, offers and webhooks $1 of the ghosts $2. `recent_name` is empty
--- if the room has none, and NULL if nothing was stored within a day.
+-- The rooms of the jobs, issue tasks, schedules, offers and webhooks $1 of the ghosts $2.
+-- `recent_name` is empty if the room has none, and NULL if nothing was stored within a day.
 SELECT DISTINCT ON (room_id) room_id, ghost,
        CASE WHEN read_at > statement_timestamp() - interval '1 day' THEN coalesce(name, '') END
            AS recent_name
   FROM (SELECT room_id, ghost FROM bridge_delegations WHERE job_id = ANY ($1::text[])
+        UNION ALL SELECT room_id, ghost FROM bridge_issues WHERE task_id = ANY ($1)
         UNION ALL SELECT room_id, ghost FROM bridge_schedules WHERE schedule_id = ANY ($1)
         UNION ALL SELECT room_id, ghost FROM bridge_room_notices
                    WHERE notice_id = ANY ($1) AND kind = 'offer'
