@@ -103,7 +103,7 @@ CANCEL: Final = Command(
     follows=Follows.ANYTHING,
     group=Group.BASICS,
     usage="`stop` or `!stop`",
-    help="stop your request, or else your background work",
+    help="stop your request, or else your background work; `!stop all` stops all your work",
 )
 NEW: Final = Command(
     spellings=("!new",),
