@@ -40,8 +40,7 @@ SELECT (SELECT context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2
 SELECT i.*, t.cost, t.has_unpriced,
        EXISTS (SELECT FROM bridge_delegations AS d
                 WHERE d.terminal_at IS NULL AND d.issue = i.task_id AND d.state = 'awaiting_input') AS asks
-  FROM bridge_issues AS i
-  LEFT JOIN bridge_task_costs AS t ON (t.ghost, t.task) = (i.ghost, i.job_id)
+  FROM bridge_issues AS i, bridge_issue_cost(i.ghost, i.task_id, i.job_id) AS t
  WHERE (i.room_id = $1 OR i.owner = $2)
    AND (i.ended_at IS NULL OR i.ended_at > statement_timestamp() - interval '7 days')
  ORDER BY i.seq;

@@ -132,7 +132,7 @@ WITH marked AS (
     RETURNING *
 )
 SELECT i.*, coalesce(t.cost, 0) AS cost, t.has_unpriced IS TRUE AS has_unpriced
-  FROM marked AS i LEFT JOIN bridge_task_costs AS t ON (t.ghost, t.task) = (i.ghost, i.job_id)
+  FROM marked AS i, bridge_issue_cost(i.ghost, i.task_id, i.job_id) AS t
  ORDER BY i.seq;
 
 -- name: add_notice

@@ -264,8 +264,8 @@ RETURNING *;
 -- name: task_spent
 -- The task $4 has reached the total $5; $6 `has_unpriced`. The job is charged what no other was.
 WITH known AS (
-    INSERT INTO bridge_task_costs AS t (ghost, task, has_unpriced)
-    SELECT ghost, $4, $6 FROM bridge_delegations WHERE job_id = $1
+    INSERT INTO bridge_task_costs AS t (ghost, task, has_unpriced, issue)
+    SELECT ghost, $4, $6, issue FROM bridge_delegations WHERE job_id = $1
     ON CONFLICT (ghost, task) DO UPDATE
        SET has_unpriced = t.has_unpriced OR $6, changed_at = statement_timestamp()
     RETURNING round(($5::float8 - t.cost)::numeric, 6)::float8 AS increase

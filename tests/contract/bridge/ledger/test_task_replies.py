@@ -244,3 +244,18 @@ async def test_a_reply_continues_an_issue_task_that_has_ended(chat, backlog):
     turns = [sent for sent in backlog.sent if sent.chat.issue.number == 1]
     assert [sent.chat.issue.starts for sent in turns] == [True, False, False]
     assert len({sent.context_id for sent in turns}) == 1
+
+
+async def test_a_tasks_cost_includes_the_replies_to_it(chat, backlog):
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, 2)
+    await backlog.settle()
+    result = await chat.wait_for_post("Opened it.", DIRECT)
+    await chat.ask("And the tests?", room=DIRECT, **reply(result["event_id"]))
+    await chat.ledger.execute(PURGE)
+    await chat.write("!issues", room=DIRECT)
+    overview = (await chat.wait_for_post("Issue tasks:", DIRECT))["content"]["body"]
+    name = result["content"]["body"].partition(":")[0]
+    (line,) = (line for line in overview.splitlines() if f"{name}:" in line)
+    assert line.endswith("(cost: $1.00)")
+    assert "Total cost: $1.50." in overview

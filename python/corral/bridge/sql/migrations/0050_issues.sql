@@ -125,3 +125,23 @@ LANGUAGE sql STABLE AS $$
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND state <> 'reply_pending' AND retry_at IS NULL
 $$;
+
+ALTER TABLE bridge_task_costs ADD COLUMN issue text;
+CREATE INDEX bridge_task_costs_by_issue ON bridge_task_costs (issue) WHERE issue IS NOT NULL;
+
+CREATE OR REPLACE FUNCTION bridge_add_task_cost() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO bridge_task_costs AS t (ghost, task, cost, issue)
+    VALUES (NEW.ghost, coalesce(NEW.cost_task, bridge_first_job(NEW)), NEW.cost - OLD.cost, NEW.issue)
+    ON CONFLICT (ghost, task) DO UPDATE
+       SET cost = t.cost + excluded.cost, issue = coalesce(t.issue, excluded.issue),
+           changed_at = statement_timestamp();
+    RETURN NULL;
+END $$;
+
+-- What an issue task has cost, with the replies to it. Both are NULL if nothing was reported.
+CREATE FUNCTION bridge_issue_cost(ghost text, task_id text, job_id text, OUT cost float8, OUT has_unpriced boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT sum(t.cost), bool_or(t.has_unpriced) FROM bridge_task_costs AS t
+     WHERE t.ghost = $1 AND (t.issue = $2 OR t.task = $3)
+$$;

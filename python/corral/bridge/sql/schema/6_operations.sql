@@ -110,17 +110,21 @@ CREATE TABLE bridge_task_costs (
     thread_root   text,
     context_key   text,
 
+    issue text,  -- in bridge_issues; a person's reply to that task has a row of its own
+
     PRIMARY KEY (ghost, task)
 ) WITH (fillfactor = 70);
+CREATE INDEX bridge_task_costs_by_issue ON bridge_task_costs (issue) WHERE issue IS NOT NULL;
 CREATE INDEX bridge_task_costs_by_age ON bridge_task_costs (changed_at);
 
 -- An older bridge adds to it too, so that nothing is charged again after a rollback and an upgrade.
 CREATE FUNCTION bridge_add_task_cost() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO bridge_task_costs AS t (ghost, task, cost)
-    VALUES (NEW.ghost, coalesce(NEW.cost_task, bridge_first_job(NEW)), NEW.cost - OLD.cost)
+    INSERT INTO bridge_task_costs AS t (ghost, task, cost, issue)
+    VALUES (NEW.ghost, coalesce(NEW.cost_task, bridge_first_job(NEW)), NEW.cost - OLD.cost, NEW.issue)
     ON CONFLICT (ghost, task) DO UPDATE
-       SET cost = t.cost + excluded.cost, changed_at = statement_timestamp();
+       SET cost = t.cost + excluded.cost, issue = coalesce(t.issue, excluded.issue),
+           changed_at = statement_timestamp();
     RETURN NULL;
 END $$;
 CREATE TRIGGER bridge_add_task_cost AFTER UPDATE OF cost ON bridge_delegations FOR EACH ROW

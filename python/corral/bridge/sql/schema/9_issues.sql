@@ -71,3 +71,10 @@ BEGIN
 END $$;
 CREATE TRIGGER bridge_name_issue_pull AFTER INSERT OR UPDATE OF task ON bridge_pulls
     FOR EACH ROW EXECUTE FUNCTION bridge_name_issue_pull();
+
+-- What an issue task has cost, with the replies to it. Both are NULL if nothing was reported.
+CREATE FUNCTION bridge_issue_cost(ghost text, task_id text, job_id text, OUT cost float8, OUT has_unpriced boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT sum(t.cost), bool_or(t.has_unpriced) FROM bridge_task_costs AS t
+     WHERE t.ghost = $1 AND (t.issue = $2 OR t.task = $3)
+$$;
