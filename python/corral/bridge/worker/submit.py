@@ -48,6 +48,7 @@ from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
 CANCEL_TIMEOUT_S: Final = 5.0  # of the search for a cancelled call's task
 CAUSE_MAX_CHARS: Final = 300
+RECOVERED: Final = "recovered"  # the code of a call that an earlier worker has left open
 DECLINED: Final = "The agent declined this request."
 GATEWAY_OUTDATED: Final = "Nothing was run: the agent's machine needs Corral 0.10 or newer."
 _CONTEXT_REFUSALS: Final = frozenset(
@@ -60,7 +61,7 @@ async def submit_job(run: JobRun) -> None:
     if run.job.steering in (Steering.WANTED, Steering.SENT):
         await steering.settle_leftover(run)
     if run.job.call_open:
-        await _recover_call(run, "recovered")
+        await _recover_call(run, RECOVERED)
     else:
         await _attempt_call(run)
 
@@ -159,6 +160,10 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     timeout_s = choose_timeouts(run, card).task_s
     await run.lease.prepare_call(task_timeout_s=timeout_s, context_id=context_id)
     crashpoint(crashpoints.PREPARED)
+    if run.job.canceled_by and (await run.lease.read_clocks()).cancel_pending:
+        await run.lease.record_unsent()  # the stop came during the checks above
+        await run.commit_result(Reason.CANCELED)
+        return
     response = await _send_message(run, card)
     context_refused = isinstance(response, ports.Refused) and response.code in _CONTEXT_REFUSALS
     if context_refused and proposed_id and not known_id:  # the agent may accept only its own ids
@@ -411,7 +416,11 @@ async def _recover_call(run: JobRun, code: str) -> None:
     if code == blocking.CANCELED_CODE:
         await _cancel_blocked_call(run)
         return
-    if policy is not None and policy.idempotent and await _resend_message(run):
+    if (
+        policy is not None
+        and policy.idempotent
+        and await _resend_message(run, is_taken_over=code == RECOVERED)
+    ):
         return
     if policy is not None and policy.reconcile and await _find_task(run):
         return
@@ -436,10 +445,10 @@ async def _cancel_blocked_call(run: JobRun) -> None:
         await run.commit_result(Reason.CALL_ABANDONED)
 
 
-async def _resend_message(run: JobRun) -> bool:
+async def _resend_message(run: JobRun, *, is_taken_over: bool) -> bool:
     """Resend to an idempotent agent, waiting out an outage. Return whether that settled it."""
     async for _ in _recovery_attempts(run):
-        outcome = await _probe_agent(run) or await _resend_once(run)
+        outcome = await _probe_agent(run) or await _resend_once(run, is_taken_over=is_taken_over)
         if isinstance(outcome, bool):
             return outcome
         if outcome is not None and await waits.wait_for_return(run, outcome):
@@ -447,14 +456,17 @@ async def _resend_message(run: JobRun) -> bool:
     return False
 
 
-async def _resend_once(run: JobRun) -> bool | str | None:
+async def _resend_once(run: JobRun, *, is_taken_over: bool) -> bool | str | None:
     """Return whether the call is settled, or the code of an outage, or None to try again."""
     card = await waits.watch_request(run, run.agents.card(run.job.ghost))
     if isinstance(card, ports.Unreachable | ports.AuthFailed):
         return waits.find_outage(card)
     if isinstance(card, ports.Refused) or not await _may_resend(run, card):
         return False
-    if run.job.wait_cause == Cause.OFFLINE and (await run.lease.read_clocks()).cancel_pending:
+    # A search would miss a first attempt that is still on its way.
+    is_findable = is_taken_over and card.lists_tasks and run.job.context_id
+    may_search = is_findable or run.job.wait_cause == Cause.OFFLINE
+    if may_search and (await run.lease.read_clocks()).cancel_pending:
         return await _find_cancelled_task(run)
     _, lineage = await run.lease.read_conversation()
     await run.load_metadata(card, lineage)

@@ -15,10 +15,11 @@ from corral.bridge import ids, ports
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger import label_events
 from corral.bridge.ledger.issues import Ending
+from corral.bridge.origins import Origin
 from corral.core.chat.commands import AgentKind
 from corral.core.wire import issues as wire
 from corral.core.wire.issues import LabelEvent, LabelKind, Obstacle
-from corral.local.servers.wait import until_async
+from corral.local.servers.wait import WaitTimeoutError, until_async
 from tests.contract.bridge.ledger.chat import DIRECT, PATIENCE_S
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import reply
@@ -46,15 +47,19 @@ DEATHS = (
 SETTINGS = {"concurrency": 4, "scout": {"idempotent": True}}
 DUE = """UPDATE bridge_issues SET due_at = now()
           WHERE state = 'waiting' AND (SELECT true FROM bridge_intake FOR UPDATE)"""
-SETTLED = """SELECT NOT EXISTS (SELECT FROM bridge_issues WHERE NOT summarised)
-                AND NOT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL)
-                AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE done_at IS NULL)"""
+OPEN = """SELECT jsonb_strip_nulls(to_jsonb(i))::text FROM bridge_issues AS i WHERE NOT summarised
+          UNION ALL SELECT jsonb_strip_nulls(to_jsonb(d))::text FROM bridge_delegations AS d
+                     WHERE terminal_at IS NULL
+          UNION ALL SELECT jsonb_strip_nulls(to_jsonb(n))::text FROM bridge_room_notices AS n
+                     WHERE done_at IS NULL"""
 QUESTIONS = """SELECT c.event_id, room_id, issue
                  FROM bridge_delegation_controls AS c JOIN bridge_delegations AS d USING (job_id)
                 WHERE c.kind = 'question' AND c.event_id IS NOT NULL AND d.state = 'awaiting_input'
                 ORDER BY d.seq"""
 FAILURES = """SELECT primary_event_id AS event_id, room_id, issue FROM bridge_delegations
                WHERE reason = 'task_failed' AND terminal_at IS NOT NULL ORDER BY seq"""
+# The next bridge does this itself once a worker's process has exited, but here the process lives on.
+EXPIRE = "UPDATE bridge_delegations SET lease_expires_at = now() WHERE lease_expires_at > now()"
 PREPARED = "SELECT a2a_message_id FROM bridge_delegations WHERE prepared_at IS NOT NULL"
 
 
@@ -90,6 +95,7 @@ class Runner:
             "agent",
             "1.0",
             idempotent_for_s=86_400,
+            lists_tasks=True,
             chat=True,
             declared_kind=AgentKind.ACP,
             issue_processes=3,
@@ -140,7 +146,7 @@ class Runner:
 class Night:
     """`seen` counts what has really happened, as opposed to what was drawn."""
 
-    def __init__(self, chat, rng):
+    def __init__(self, chat, rng, *, has_budget):
         self.chat = chat
         self.runner = Runner(chat.agent, random.Random(rng.random()))
         self.commands = []
@@ -150,15 +156,15 @@ class Night:
         self.seen = Counter()
         self._rng = rng
         self._cursors = itertools.count(1)
-        self._deaths = set()
+        self.deaths = set()
         self._is_dead = False
         self._settings = SETTINGS | {"order": rng.choice(["conversation"] * 3 + ["room"])}
-        self._budget = rng.choice([{}, {"unprompted_budget": {"runs": 1}}])
+        self._budget = {"unprompted_budget": {"runs": 1}} if has_budget else {}
 
     def pass_point(self, name):
         """The crash points' observer."""
-        if name in self._deaths and not self._is_dead:
-            self._deaths.remove(name)
+        if name in self.deaths and not self._is_dead:
+            self.deaths.remove(name)
             self._is_dead = True
             self.seen[f"death at {name}"] += 1
             self.chat.request_stop()
@@ -177,7 +183,7 @@ class Night:
             self._answer: 1,
             self._finish_work: 2,
         }
-        self._deaths = set(self._rng.sample(DEATHS, 2))
+        self.deaths = set(self._rng.sample(DEATHS, 2))
         await self.start()
         for act in self._rng.choices(list(acts), list(acts.values()), k=STEPS):
             await act()
@@ -190,10 +196,16 @@ class Night:
         if self._budget:
             self._budget = {}
             await self.start()
-        await until_async(self._is_morning, PATIENCE_S, "every task to end")
+        try:
+            await until_async(self._is_morning, PATIENCE_S, "every task to end")
+        except WaitTimeoutError as error:
+            for row in await self.chat.ledger.fetch(OPEN):
+                error.add_note(row[0])
+            raise
 
     async def start(self):
         await self.chat.stop()
+        await self.chat.ledger.execute(EXPIRE)
         self._is_dead = False
         self.runner.in_flight.clear()
         await self.chat.start(**self._settings, **self._budget, is_dead=lambda: self._is_dead)
@@ -213,7 +225,7 @@ class Night:
         await self._answer()
         await self._finish_work()
         await self._revive()
-        return await self.chat.ledger.fetchval(SETTLED)
+        return await self.chat.ledger.fetchval(f"SELECT NOT EXISTS ({OPEN})")
 
     async def _deliver(self, event, transaction=""):
         """Repeat the transaction until it is acknowledged, as a homeserver does."""
@@ -322,6 +334,8 @@ async def find_violations(night):
     violations += [f"double: two runs at once for issue {one}" for one in night.runner.overlaps]
     for task in tasks.values():
         own_jobs = [job for job in jobs if job["issue"] == task["task_id"]]
+        # An answer that comes after its question has closed is a person's own request.
+        own_jobs = [job for job in own_jobs if job["origin"] != Origin.MESSAGE]
         violations += _check_task(night, task, own_jobs, posts)
         night.seen[f"task {task['reason']}"] += 1
     for words in ("no clone is free", "a daily budget is used up"):

@@ -8,11 +8,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from corral.bridge.crashpoints import PREPARED
 from corral.bridge.intake import issue_command, room_notices
 from corral.bridge.ledger import issue_endings, issues
 from corral.bridge.scheduler import issues as scheduler
 from corral.bridge.scheduler import loop
-from corral.bridge.worker import poll
+from corral.bridge.worker import follow_ups, poll, submit
 from corral.core import crashpoints
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.issue_night import Night, find_violations
@@ -35,11 +36,41 @@ def _hurry(monkeypatch):
 
 @pytest.mark.parametrize("number", SEEDS)
 async def test_a_night_keeps_the_promise(chat, number, request):
-    night = Night(chat, random.Random(number))
+    night = Night(chat, random.Random(number), has_budget=number % 2 == 1)
     crashpoints.set_observer(night.pass_point)
     await night.play()
     assert await find_violations(night) == []
     request.node.user_properties += night.seen.items()
+
+
+@CI
+async def test_a_stop_during_the_last_checks_keeps_the_message_back(chat, monkeypatch):
+    night = Night(chat, random.Random(0), has_budget=False)
+    monkeypatch.setattr(follow_ups, "confirm_chat", lambda _run: night.stop_all(DIRECT))
+    await night.start()
+    await night.send_command("1", DIRECT)
+    await night.finish()
+    assert await chat.ledger.fetchval("SELECT reason FROM bridge_issues") == "stopped"
+    assert not night.runner.runs
+
+
+@CI
+async def test_a_stopped_message_is_not_resent_after_a_death(chat, monkeypatch):
+    night = Night(chat, random.Random(0), has_budget=False)
+    recover = submit._recover_call
+
+    async def recover_after_stop(run, code):
+        await night.stop_all(DIRECT)
+        await recover(run, code)
+
+    monkeypatch.setattr(submit, "_recover_call", recover_after_stop)
+    crashpoints.set_observer(night.pass_point)
+    await night.start()
+    night.deaths = {PREPARED}
+    await night.send_command("1", DIRECT)
+    await night.finish()
+    assert await chat.ledger.fetchval("SELECT reason FROM bridge_issues") == "stopped"
+    assert not night.runner.runs
 
 
 def lose_a_task(monkeypatch):
@@ -79,7 +110,7 @@ def spare_waiting_tasks(monkeypatch):
 )
 async def test_the_checker_sees_a_mutation(chat, monkeypatch, mutate, expected):
     mutate(monkeypatch)
-    night = Night(chat, random.Random(0))
+    night = Night(chat, random.Random(0), has_budget=False)
     night.runner.scripts = ["task inf"]
     await night.start()
     await night.send_command("1 2 3", DIRECT)
