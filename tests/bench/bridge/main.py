@@ -17,7 +17,6 @@ from typing import Any
 
 from corral.core.errors import CorralError
 from tests.bench.bridge import (
-    backlog,
     encryption,
     growth,
     intake,
@@ -75,7 +74,6 @@ async def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, An
         figures["left_to_full_run"] = [
             "the cost in a large ledger",
             "many schedules",
-            "waiting issue tasks",
             "rooms of a real Synapse",
             "encryption",
         ]
@@ -84,8 +82,6 @@ async def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, An
         figures["growth"] = await growth.compare(asked.jobs, 200, progress)
         progress(f"an idle minute with {asked.schedules:,} schedules and with none")
         figures["schedules"] = await schedules.measure(asked.schedules)
-        progress(f"an idle minute with {backlog.MANY} and {backlog.FEW} waiting issue tasks")
-        figures["backlog"] = await backlog.measure()
         if not asked.no_synapse:
             progress("rooms of a real Synapse")
             figures["rooms"] = await rooms.measure(asked.alone, progress)

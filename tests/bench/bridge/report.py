@@ -17,8 +17,6 @@ BOUNDS: Bounds = {
     "webhooks, of transactions": (("webhooks", "of_transactions"), 0.35, 0.35, True),
     "idle CPU, of no schedules": (("schedules", "idle_ratio"), 1.2, 1.2, False),
     "due instant to admission, s": (("schedules", "delay_max_s"), 1.0, 1.0, False),
-    "200 waiting tasks, CPU of 20": (("backlog", "cpu_ratio"), 1.2, 1.2, False),
-    "… memory of 20": (("backlog", "memory_ratio"), 1.05, 1.05, False),
     "10 x 10 mentions, s": (("rooms", "load_s"), 25.0, 39.0, False),
     "reply time, of a bare bot": (("rooms", "of_bare_bot"), 1.3, 1.8, False),
     "60 s task, of an instant one": (("rooms", "long_of_instant"), 1.5, 3.0, False),
@@ -72,8 +70,6 @@ def _show_rest(figures: Mapping[str, Any]) -> None:
         print(f"webhooks: {listed(figures['webhooks'])}")
     if "schedules" in figures:
         print(f"schedules: {listed(figures['schedules'])}")
-    if "backlog" in figures:
-        print(f"waiting issue tasks: {listed(figures['backlog'])}")
     if "encryption" in figures:
         print(f"mention to answer with encryption on: {listed(figures['encryption'])}")
     if "rooms" in figures:

@@ -59,7 +59,6 @@ def figures(**changes: Any) -> dict[str, Any]:
         },
         "webhooks": {"of_transactions": 0.8},
         "schedules": {"idle_ratio": 1.0, "delay_max_s": 0.1},
-        "backlog": {"cpu_ratio": 1.0, "memory_ratio": 1.0},
     } | changes  # fmt: skip
 
 

@@ -1,0 +1,111 @@
+"""Time issue tasks through every service, and the chat's own replies while they run.
+
+Each task has its own sandboxed stub agent and clone, and reads its issue from a mock of GitHub.
+The ideal time is that of the tasks' work alone, on the processes that are not left to people.
+"""
+
+import asyncio
+import itertools
+import math
+import os
+import statistics
+import sys
+import time
+
+from corral.local.servers import wait
+from corral.local.stack.bridge import ghost_of
+from tests.bench.bridge import backlog as waiting_tasks
+from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.nio_person import NioPerson
+from tests.harness.chain.stack import AGENT
+from tests.harness.night.backlog_stack import PROCESSES, BacklogStack
+
+GHOST = ghost_of(AGENT)
+TASK_S = 10.0
+PAUSE_S = 3.7  # between messages, so that they meet the tasks in every phase
+IDLE_REPLIES = 7
+ALL_S = 500.0
+BOUNDS: Bounds = {
+    "tasks, of the ideal time": (("tasks", "of_ideal"), 1.25, 1.25, False),
+    "reply meanwhile, of idle": (("replies", "of_idle"), 1.5, 1.5, False),
+    "200 waiting tasks, CPU of 20": (("waiting", "cpu_ratio"), 1.2, 1.2, False),
+    "… memory of 20": (("waiting", "memory_ratio"), 1.05, 1.05, False),
+}
+ANSWERED = "SELECT count(*) FROM bridge_issues WHERE reason = 'answered'"
+
+
+class Chat:
+    def __init__(self, person, room_id):
+        self._person = person
+        self._room_id = room_id
+        self._numbers = itertools.count()
+
+    async def time_reply(self, text, answer):
+        started_s = time.monotonic()
+        await self._person.say(self._room_id, text)
+        await self._person.sees(self._room_id, GHOST, answer)
+        return time.monotonic() - started_s
+
+    async def time_echo_ms(self, pause_s):
+        await wait.at(time.monotonic() + pause_s)
+        word = f"echo-{next(self._numbers)}-end"
+        return await self.time_reply(f"sh echo {word}", word) * 1000
+
+
+async def measure_tasks(tasks, task_s=TASK_S):
+    """The time runs from the command until the ledger has ended the last task."""
+    ready_to_start()
+    async with BacklogStack() as stack, NioPerson(stack.person.url, "owner") as person:
+        chat = Chat(person, await person.room(GHOST))
+        await chat.time_echo_ms(0)  # starts the chat's process
+        idle_ms = [await chat.time_echo_ms(1) for _ in range(IDLE_REPLIES)]
+        command = stack.compose_command(tasks, f"sleep {task_s}")
+
+        async def time_tasks():
+            async def have_ended():
+                return await stack.pool.fetchval(ANSWERED) == tasks
+
+            await wait.until_async(have_ended, ALL_S, "the tasks to end")
+            return time.monotonic() - started_s
+
+        started_s = time.monotonic()
+        await chat.time_reply(command, "Taken")
+        timing = asyncio.create_task(time_tasks())
+        busy_ms = []
+        while not timing.done():
+            busy_ms.append(await chat.time_echo_ms(PAUSE_S))
+    ideal_s = math.ceil(tasks / (PROCESSES - 1)) * task_s
+    took_s = timing.result()
+    replies = {"idle_ms": statistics.median(idle_ms), "busy_ms": statistics.median(busy_ms)}
+    replies |= {"slowest_ms": max(busy_ms), "of_idle": replies["busy_ms"] / replies["idle_ms"]}
+    return {
+        "tasks": {"took_s": took_s, "ideal_s": ideal_s, "of_ideal": took_s / ideal_s},
+        "replies": replies,
+    }
+
+
+def show(figures):
+    for name in ("tasks", "replies", "waiting", "load"):
+        if name in figures:
+            print(f"{name}: {listed(figures[name])}")
+    show_bounds(figures["bounds"])
+
+
+def main():
+    parser = make_parser("backlog", __doc__)
+    parser.add_argument("--quick", action="store_true", help="6 tasks instead of 20")
+    given = parser.parse_args()
+    load = os.getloadavg()[0]
+    figures = asyncio.run(measure_tasks(6 if given.quick else 20))
+    figures["load"] = {"before": load, "after": os.getloadavg()[0]}
+    if given.quick:
+        figures["left_to_full_run"] = ["waiting tasks at rest"]
+    else:
+        figures["waiting"] = asyncio.run(waiting_tasks.measure())
+    figures["bounds"] = judged(figures, BOUNDS)
+    return finish(given, figures, show)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
