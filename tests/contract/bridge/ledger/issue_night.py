@@ -58,7 +58,7 @@ QUESTIONS = """SELECT c.event_id, room_id, issue
                 ORDER BY d.seq"""
 FAILURES = """SELECT primary_event_id AS event_id, room_id, issue FROM bridge_delegations
                WHERE reason = 'task_failed' AND terminal_at IS NOT NULL ORDER BY seq"""
-# The next bridge does this itself once a worker's process has exited, but here the process lives on.
+# The next bridge does this once a worker's process has exited, but here the process lives on.
 EXPIRE = "UPDATE bridge_delegations SET lease_expires_at = now() WHERE lease_expires_at > now()"
 PREPARED = "SELECT a2a_message_id FROM bridge_delegations WHERE prepared_at IS NOT NULL"
 
