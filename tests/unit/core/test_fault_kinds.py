@@ -39,7 +39,7 @@ COMPUTED = {
     "bridge/doctor/status.py: str(code)": [],
     "bridge/encryption/doctor.py: error.code": ["encryption_key_wrong"],
     "bridge/diagnosis/faults.py: STUCK": ["requests_stuck"],
-    "bridge/diagnosis/faults.py: f\"{row['reporter']}_fault\"": ["*_fault"],
+    "bridge/diagnosis/faults.py: f'{row['reporter']}_fault'": ["*_fault"],
     "cowboy/doctor/checks.py: found['code']": [],
     "gateway/doctor/checks.py: code": ["foreign_database", "database_unusable"],
     "overview/backup_commands.py: no code": ["*_fault"],
@@ -93,6 +93,7 @@ def find_codes():
                 found.add((code.value, file))
             else:
                 site = f"{file}: {ast.unparse(code) if code else 'no code'}"
+                site = site.replace('"', "'")  # Python's versions differ in their choice
                 found |= {(value, file) for value in COMPUTED.get(site, [site])}
     return found
 
