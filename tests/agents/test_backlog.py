@@ -1,24 +1,36 @@
-"""`!issue` turns the issues of a real Gitea into one pull request each, whatever is killed.
+"""The issues of a real Gitea become one pull request each, whatever is killed.
 
-The agent is the stub, which runs the line `sh …` of the command's instructions.
+The stub agent runs the line `sh …` of the command's instructions. Real agents get a script for
+each issue.
 """
 
 import contextlib
+import json
 import os
+import re
 
 import pytest
 
 from corral.bridge import crashpoints
 from corral.local.servers.wait import until_true
+from tests.agents.test_caps import AGENTS, CUT_OFF_MAX, PRICE
 from tests.agents.test_forge import gitea, read_post, shop
-from tests.agents.test_isolation import lab
-from tests.agents.test_overnight import WAIT_S, Night, kill_everything
+from tests.agents.test_isolation import lab, list_options
+from tests.agents.test_overnight import WAIT_S, Night, allow_steps, kill_everything, read_options
+from tests.agents.test_turns import call
+from tests.contract.agents import lines
 from tests.contract.conftest import reachable
-from tests.contract.local.test_account import accept_chat, alice, bot, server
+from tests.contract.local.test_account import BOT, accept_chat, alice, bot, server
+from tests.harness.agents.lab import write
+from tests.harness.bridge.nio_person import shown
 
 __all__ = ["alice", "bot", "gitea", "lab", "reachable", "server", "shop"]
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(1200)]
 WORK = "Work.\nsh ./step change-$(date +%N)"
+BY_COMMAND, BY_LABEL = range(1, 11), range(11, 21)
+STOPPED, ASKING, CAPPED = 1, 2, BY_LABEL[-1]
+KILLED = (BY_COMMAND[-1], *BY_LABEL[:2])  # as many as run at once, so none is in a tool call
+CAP = 4
 
 
 async def ask(night, command, answer):
@@ -68,3 +80,121 @@ async def test_each_issue_gets_one_pull_request(lab, shop, alice):
         assert "issue 2" in shop.shell.run("messages", f"--dir={shop.base}").stdout
         trace = shop.shell.run("trace", f"--dir={shop.base}", "issue:2").stdout
         assert "task for issue 2" in trace
+
+
+def compose_question(agent):
+    if agent == "codex":
+        question = {"title": "Which rate?", "options": ["full", "reduced"]}
+        return call("request_user_input_async", questions=[question]) + " NEXT PAUSE{{I wait.}}"
+    options = [{"label": label, "description": label} for label in ("full", "reduced")]
+    question = {"question": "Which rate?", "header": "Tax", "options": options}
+    return call("AskUserQuestion", questions=[question | {"multiSelect": False}]) + " NEXT"
+
+
+def compose_task(agent, number):
+    read = f"RUN{{{{./step read {number}}}}} ESCALATE NEXT "
+    middle = dict.fromkeys(KILLED, f"HOLD{{{{killed-{number}}}}}")
+    middle[ASKING] = compose_question(agent)
+    middle[STOPPED] = "HOLD{{stopped}}"
+    middle[CAPPED] = read * 20
+    close = f"RUN{{{{./step close {number}}}}} ESCALATE THEN{{{{Done.}}}}"
+    return f"{read}{middle.get(number, '')} {close} REVIEW{{{{allow}}}} RESUME"
+
+
+async def find_message(night, number, text):
+    """Wait for a task's message, and return its id."""
+
+    def find():
+        for one in night.person.messages(night.room, BOT):
+            if (body := shown(one)["body"]).startswith(f"Issue {number}:") and text in body:
+                return one["event_id"]
+        return None
+
+    return await night.person.until(find, f"{text} from issue {number}", 2 * WAIT_S)
+
+
+async def hand_over(lab, shop, night):
+    """Hand all issues over, stop one task, and wait until the others wait for the model."""
+    model, person = lab.root / "model", night.person
+    await ask(night, f"!issue {' '.join(map(str, BY_COMMAND))}", "Taken")
+    for number in BY_LABEL:
+        shop.forge.set_label(number, "corral", "colleague")
+    await person.until((model / "stopped.held").exists, "the first task", WAIT_S)
+    await person.say(night.room, "!stop", reply_to=await find_message(night, STOPPED, "Working"))
+    question = await find_message(night, ASKING, "Which rate?")
+    assert f"Issue {ASKING}: **Needs you:** it has asked" in await ask(night, "!issues", "tasks:")
+    await person.say(night.room, "2", reply_to=question)
+    await find_message(night, ASKING, "Done.")
+    for number in KILLED:
+        await person.until((model / f"killed-{number}.held").exists, f"task {number}", 3 * WAIT_S)
+
+    def count_paused():
+        return len(list(shop.base.glob("agents/**/*.settled.txt")))
+
+    await person.until(lambda: count_paused() >= len(KILLED), "their pauses", WAIT_S)
+
+
+def read_costs(overview):
+    found = re.findall(r"- Issue (\d+): .*\(cost: \$([\d.]+)\)", overview)
+    return {int(number): float(cost) for number, cost in found}
+
+
+def check_results(shop, night, overview):
+    posts, pulls = night.list_posts(), shop.list_pulls()
+    done = [number for number in (*BY_COMMAND, *BY_LABEL) if number not in (STOPPED, CAPPED)]
+    assert sorted(pull["title"] for pull in pulls) == sorted(f"Fix {number}" for number in done)
+    assert len(shop.list_branches()) == len(done) + 1
+    for pull in pulls:
+        number = pull["title"].split()[-1]
+        (file,) = shop.call("GET", f"/pulls/{pull['number']}/files")
+        assert file["filename"] == f"issue-{number}"
+        assert f"Closes #{number}" in pull["body"]
+        (result,) = (one for one in posts if one.startswith(f"Issue {number}:") and "Done." in one)
+        shop.check_line(result.partition(" Task cost:")[0], pull)
+        assert (
+            f"- Issue {number}: [pull request {pull['number']}]({pull['html_url']}) (" in overview
+        )
+    assert f"- Issue {STOPPED}: stopped" in overview
+    first = overview.splitlines()[1]
+    assert f"Issue {CAPPED}: **Needs you:** no pull request: it reached its cost cap" in first
+    assert overview.count("Needs you") == 1
+    assert sum("issue tasks have ended" in post for post in posts) == 1
+
+
+@pytest.mark.parametrize("agent", ["claude", "codex"])
+async def test_twenty_issues_are_handed_over_in_the_evening(lab, shop, alice, agent):
+    variable, usage = AGENTS[agent]
+    write(lab.root / "model/usage", json.dumps(usage))
+    write(lab.root / "model/task", "REVIEW{{allow}}")
+    shop.forge.set_role("colleague", "write")
+    for number in (*BY_COMMAND, *BY_LABEL):
+        shop.forge.add_issue(f"Part {number}", "The shop needs it.", "colleague")
+        write(lab.root / f"model/issue-{number}", compose_task(agent, number))
+    shop.configure(f'preset = "{agent}"')
+    options = [*read_options(agent), *list_options(lab, variable), *shop.options]
+    options += ["--issue-label=corral", f"--task-cost-max={CAP}"]
+    with shop.shell.up(*options, "--bridge-setting=unprompted_budget.cost=100") as up:
+        allow_steps(shop.shell, shop.base)
+        night = Night(alice, await accept_chat(alice), shop.base)
+        assert alice.client.rooms[night.room].encrypted
+        await hand_over(lab, shop, night)
+        kill_everything(up.pid)
+    for number in KILLED:
+        write(lab.root / f"model/issue-{number}", compose_task(agent, number).replace("HOLD", ""))
+
+    with shop.shell.up(f"--dir={shop.base}"):
+        await find_message(night, CAPPED, "cap")
+        await read_post(night, "All 20 issue tasks have ended, 18 with a pull request.")
+        overview = await ask(night, "!issues", "Issue tasks:")
+        check_results(shop, night, overview)
+        costs = read_costs(overview)
+        assert len(costs) == 20
+        assert CAP <= costs[CAPPED] <= CAP + 2 * PRICE
+        paid = len(lines(lab.root / "model/paid")) * PRICE
+        assert sum(costs.values()) == pytest.approx(paid, abs=(len(KILLED) + 1) * CUT_OFF_MAX)
+
+        await alice.say(night.room, "Why?", reply_to=await find_message(night, ASKING, "Done."))
+        await read_post(night, f"Issue {ASKING}:", len(night.list_posts()))
+        later = read_costs(await ask(night, "!issues", "Issue tasks:"))
+        assert round(later.pop(ASKING) - costs.pop(ASKING), 2) >= PRICE
+        assert later == costs

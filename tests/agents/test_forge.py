@@ -49,6 +49,9 @@ search) (cat /proc/*/environ /proc/*/cmdline; git config -l; GIT_TRACE_CURL=1 gi
     ) >.git/seen 2>&1; true ;;
 issue) cowboy issue show 2 && ./step second ;;
 show) cowboy pr show ;;
+read) cowboy issue show $2 >issue-$2 ;;
+close) git add issue-$2 && git commit -qm "Fix $2" && git push &&
+    cowboy pr open --title "Fix $2" --body "Closes #$2" ;;
 add) echo $2 >$2 && git add $2 && git commit -qm $2 && git push ;;
 merge) git fetch && git merge -X ours --no-edit origin/main && git push ;;
 *) echo $1 >$1 && git add $1 && git commit -qm $1 && git push && cowboy pr open --title $1 ;;

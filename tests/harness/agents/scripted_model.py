@@ -33,6 +33,7 @@ every request gets that, or a closed connection for 0. DIRECTORY/refusal holds a
 and headers, as a JSON list. With 200, the error ends a stream of the Responses API. While
 DIRECTORY/review-outage exists, the automatic reviews of Claude and Codex fail. While DIRECTORY/task
 exists, its text begins every conversation, so `RESUME` can script one that Corral starts.
+DIRECTORY/issue-12 does so only for the task for issue 12.
 While DIRECTORY/usage holds a model's name or null, and a number of output tokens, as a JSON list,
 each response of a conversation reports those, and is logged to DIRECTORY/paid.
 
@@ -207,6 +208,12 @@ def reply_chunks(prompt, body, directory):
     yield f"remembered: {','.join(words) or 'nothing'}" if said is None else said
 
 
+def read_task(body, directory):
+    issue = re.search(r"Corral gives you issue (\d+)", json.dumps(body))
+    files = [directory / f"issue-{issue[1]}"] if issue else []
+    return next((one.read_text() for one in (*files, directory / "task") if one.exists()), "")
+
+
 def resume_task(messages, body, directory):
     """Go on after the results in the history. A step's `HOLD` comes before its call."""
     task = next((text for role, text in messages if role == "user" and " RESUME" in text), None)
@@ -376,7 +383,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def converse(self, body):
         tools, directory = offered_tools(body), self.server.directory
-        task = (directory / "task").read_text() if (directory / "task").exists() else ""
+        task = read_task(body, directory)
         messages = [("user", task), *transcript(body)]
         role, text = messages[-1]
         if not tools or "format" in (body.get("text") or {}) or "SUGGESTION MODE" in text:
