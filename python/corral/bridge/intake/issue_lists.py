@@ -91,7 +91,7 @@ def _describe_task(one: ListedTask, rank: Rank) -> str:
         case Rank.UNFINISHED:
             state = f"**Needs you:** {issue_texts.describe_outcome(one.task)}"
         case Rank.RUNNING:
-            state = "running"
+            state = "stopping" if one.task.reason == Ending.STOPPED else "running"
         case Rank.WAITING:
             state = issue_texts.describe_wait(one.task)
         case _:

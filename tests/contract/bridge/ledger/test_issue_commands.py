@@ -173,6 +173,8 @@ async def test_the_listings_know_tasks_by_their_issue(chat, runner):
 
     status = await runner.ask("!status")
     assert "`issue 1`" in status
+    await chat.ledger.execute("UPDATE bridge_issues SET reason = 'stopped' WHERE number = 1")
+    assert "- Issue 1: stopping" in await runner.ask("!issues")
     assert "Issue tasks that wait: 2." in status
     found = await listing.list_requests(chat.ledger, Query(now_ms=0, origin="issue"))
     (row,) = found["ledgers"][listing.LEDGER]["rows"]
