@@ -22,15 +22,18 @@ from corral.backup.create import create_backup
 from corral.backup.paths import COWBOY, GATEWAY, REDIS, Host, Place
 from corral.backup.restore import restore
 from corral.bridge.ledger.database import connection
+from corral.core.errors import UsageError
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import unless_down
 from corral.local.servers.postgres import find_postgres
 from corral.local.stack import bridge, cowboy, gateway
-from corral.local.stack.bridge import BRIDGE
+from corral.local.stack.bridge import BRIDGE, ghost_of
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.cases import GATE, PLAIN, Case, Talk
 from tests.harness.chain.stack import AGENT, PATIENCE_S, ChainStack
+from tests.harness.night.backlog_stack import BacklogStack
 
 MAJOR = 15  # Debian's, whose programs make dumps
 SYSTEMCTL = "#!/bin/sh\nfor u in $*; do case $u in -*|show) ;; *) echo inactive ;; esac; done\n"
@@ -74,13 +77,15 @@ class Stack(Host):
 
 
 @pytest_asyncio.fixture
-async def chain(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> AsyncIterator[ChainStack]:
+async def chain(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> AsyncIterator[ChainStack]:
     found = find_postgres().get(MAJOR)
     if found is None or not (found.folder / "pg_dump").exists():
         pytest.skip(f"no PostgreSQL {MAJOR} with pg_dump on this machine")
     ready_to_start()
     monkeypatch.setattr(bridge, "choose_postgres", lambda _: found)
-    async with ChainStack() as made:
+    async with getattr(request, "param", ChainStack)() as made:
         systemctl = tmp_path / "systemctl"
         systemctl.write_text(SYSTEMCTL, encoding="ascii")
         systemctl.chmod(0o755)
@@ -195,3 +200,36 @@ async def test_a_turn_started_before_the_backup_does_not_start_again(
     # The one that waited and the late one began after the backup, and again, as turns of which the
     # restored ledgers know nothing; the one that was said meanwhile began once.
     assert sorted(starts.values()) == [1] * 7, starts
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("chain", [BacklogStack], indirect=True)
+async def test_running_and_waiting_issue_tasks_are_restored(chain, tmp_path):
+    user = Path(chain.bridge.postgres.socket_dir).owner()
+    host = Stack(etc=tmp_path / "etc", bridge_user=user, chain=chain)
+    ghost = ghost_of(AGENT)
+    starts = chain.model_folder / "starts"
+    starts.touch()
+    gate = chain.model_folder / "gate"
+    script = f"pwd >>{starts}; until [ -e {gate} ]; do sleep 0.1; done"
+    async with NioPerson(chain.person.url, "owner") as person:
+        room_id = await person.room(ghost)
+        await person.say(room_id, chain.compose_command(3, script))
+        await wait.until_true(lambda: len(starts.read_text().split()) == 2, PATIENCE_S, "two tasks")
+        (queued,) = (await chain.run("corral", "messages", "--state=queued"))["messages"]
+        assert (queued["origin"], queued["origin_name"]) == ("issue", "3")
+        traced = await chain.run("corral", "trace", "issue:3", status=UsageError.exit_code)
+        assert "issue 3 waits for its turn" in str(traced)
+        await asyncio.to_thread(create_backup, host, tmp_path / "kept", [].append)
+        await lose(chain)
+        await asyncio.to_thread(restore, host, tmp_path / "kept", [].append)
+        gate.touch()
+        for name in (cowboy.REDIS, RUNNER, DAEMON, gateway.GATEWAY, BRIDGE):
+            await chain.start(name)
+        await person.sees(room_id, ghost, "All 3 issue tasks have ended")
+    async with connection(chain.ledger) as ledger:
+        rows = await ledger.fetch("SELECT number, starts, reason FROM bridge_issues ORDER BY seq")
+    assert [(row["number"], row["starts"]) for row in rows] == [(1, 1), (2, 1), (3, 1)]
+    assert [row["reason"] for row in rows] == ["task_interrupted", "task_interrupted", "answered"]
+    clones = starts.read_text().split()
+    assert len(clones) == len(set(clones)) == 3
