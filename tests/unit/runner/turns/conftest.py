@@ -17,9 +17,10 @@ from corral.runner.environment import Inheritance
 from corral.runner.prerequisites import find_missing
 from corral.runner.protocol.messages import Finished, Forget, Go, Late, Prepared, Refused
 from corral.runner.starter import Starter
-from corral.runner.supervision import processes
+from corral.runner.supervision import processes, spawn
 from corral.runner.supervision.store import RecordStore
 from tests import suites
+from tests.harness.light_spawn import spawn_lightly
 from tests.unit.runner.runner_host import AGENT, WAIT_S, prepare_request
 from tests.unit.runner.test_plan import sources
 
@@ -158,6 +159,7 @@ async def runner(tmp_path, blockbuster, monkeypatch):
     blockbuster.deactivate()  # the runner forks, so it has no threads for its file I/O
     if suites.current() == "quick":
         hide_older_processes(monkeypatch)
+        monkeypatch.setattr(spawn, "spawn", spawn_lightly)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     made = Runner(tmp_path)
     yield made
