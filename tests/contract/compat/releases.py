@@ -35,7 +35,7 @@ def _call(*arguments):
     if result < 0:
         raise OSError(ctypes.get_errno(), _os.strerror(ctypes.get_errno()))
     return result
-vars(_os).setdefault("pidfd_open", lambda pid: _call(434, pid, 0))
+vars(_os).setdefault("pidfd_open", lambda pid, flags=0: _call(434, pid, flags))
 vars(_signal).setdefault("pidfd_send_signal", lambda pidfd, number: _call(424, pidfd, number, 0, 0))
 """
 
