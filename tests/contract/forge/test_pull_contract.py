@@ -85,6 +85,7 @@ def test_simultaneous_commands_create_once(agent):
     assert agent.list_steps() == ["opening", "opened", "opened", "opened"]
 
 
+@pytest.mark.suite("ci")
 def test_failure_among_many_checks_is_shown_until_its_rerun_passes(agent):
     forge = agent.forge
     commit = agent.push()

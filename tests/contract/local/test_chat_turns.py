@@ -157,6 +157,7 @@ def test_reasoning_is_removed_and_other_text_is_kept(talk, content, shown):
     assert talk.requests == [["hi", shown or content, "again"]]
 
 
+@pytest.mark.suite("ci")
 def test_the_reasoning_of_each_model_family_is_removed_unless_it_is_quoted(talk):
     for content in (
         "<thought>Hm</thought>Yes.",
@@ -389,7 +390,7 @@ def test_unicode_is_never_changed_or_guessed(talk, encoding):
     assert talk.requests[0][-1].endswith(f"\n{text}\n[End of a.txt]")
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("encoding", ["utf-8", "cp1250"])
 def test_the_saved_command_imports_chardet_only_for_a_guess(talk, tmp_path, encoding):
     text = "Dzień dobry, spotkanie odbędzie się w środę w Łodzi."

@@ -105,6 +105,7 @@ def test_every_code_is_listed_once():
     assert len(" ".join(CODES.values()).split()) == len(KINDS)
 
 
+@pytest.mark.suite("ci")
 def test_a_code_that_only_a_command_finds_has_a_reason_not_to_alert():
     watched = {code for code, file in find_codes() if not file.startswith(UNWATCHED)}
     assert {code for code, kind in KINDS.items() if not kind.reason} <= watched

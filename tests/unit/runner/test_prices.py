@@ -41,6 +41,7 @@ def lookups(monkeypatch):
     return outputs
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("context", [{}, {"service_tier": "priority"}, {"speed": "fast"}])
 @pytest.mark.parametrize("input_tokens", [9_000, 200_000, 200_001, 900_000])
 def test_every_model_costs_what_the_library_says(input_tokens, context):
@@ -80,6 +81,7 @@ def test_contradictory_counts_never_lower_the_price():
     assert price_in_process(usage) == 200_000
 
 
+@pytest.mark.suite("ci")
 def test_the_library_stays_out_of_the_process_that_prices():
     code = f"""
 import asyncio, sys

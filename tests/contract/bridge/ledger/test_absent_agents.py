@@ -325,7 +325,7 @@ async def test_a_hung_agent_times_out_with_its_actions(chat, card, settings, tim
     assert not chat.find_posts("may still run")
 
 
-@quick
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(
     ("warning", "failure"),
     [

@@ -68,6 +68,7 @@ async def test_somebody_who_can_only_no_longer_invite_is_named_with_that_setting
     assert "allowed_inviters" in alert["content"]["body"]
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(
     ("user", "is_open", "settings"),
     [

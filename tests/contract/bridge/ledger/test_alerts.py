@@ -165,6 +165,7 @@ async def test_a_stalled_database_is_reported_afterwards_with_the_times(chat, mo
     assert "database_outage" in [finding.code for finding in found]
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(("gap_s", "alerts"), [(75, 1), (5, 0), (None, 0)])
 async def test_a_start_reports_the_outage_unless_it_was_brief_or_ordered(chat, gap_s, alerts):
     killed = "INSERT INTO bridge_last_check (checked_at) VALUES (now() - $1 * interval '1 s')"

@@ -22,6 +22,7 @@ def make_like_release_0_2(path):
         conn.executescript("PRAGMA auto_vacuum = NONE; VACUUM")
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("size", [1, 1_500_000], ids=["small", "large"])
 @pytest.mark.parametrize("released", [False, True], ids=["new", "released"])
 async def test_deleted_rows_leave_the_disk_without_new_work(tmp_path, monkeypatch, released, size):

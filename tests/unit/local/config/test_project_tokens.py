@@ -62,6 +62,7 @@ def test_the_remote_tells_where_the_token_goes(remote, settings, expected):
     assert expected in found
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(
     ("flags", "error"),
     [
@@ -84,6 +85,7 @@ def test_a_wrong_setting_is_named(configure, shop, flags, error):
     assert TOKEN not in str(raised.value)
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("remote", ["git@x.test:a/b", "http://x.test/a/b"])
 def test_one_command_names_your_own_server(configure, shop, remote):
     run_script(f"git remote set-url origin {remote}", shop)

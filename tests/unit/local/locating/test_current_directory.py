@@ -91,6 +91,7 @@ def test_dir_is_needed_once_and_is_recorded_outside_the_folder(work, line, statu
     assert list(OLD.iterdir()) == [OLD / "env"]
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(("line", "status"), [("status", 1), ("up --print-dir", 0)])
 def test_a_terminal_is_asked_until_the_answer_is_yes(monkeypatch, line, status):
     monkeypatch.setattr(terminal, "has_terminal", lambda: True)

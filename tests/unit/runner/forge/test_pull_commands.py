@@ -139,6 +139,7 @@ def test_wait_outlasts_checks_that_appear_one_by_one(agent, forge):
     assert "| failure: unit" in agent.run("wait", status=1)
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("kind", ["reset", "retry-after"])
 def test_wait_respects_a_rate_limit_and_survives_an_outage(agent, forge, kind):
     reset = {"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": str(int(time.time()) + 900)}

@@ -105,6 +105,7 @@ async def test_our_own_commits_are_rewritten_and_deleted_without_a_download(team
     assert team.mock.read_branch(BRANCH) is None
 
 
+@pytest.mark.suite("ci")
 async def test_a_merge_needs_no_download_and_keeps_the_change_protected(team):
     await team.colleague(f"{FIX}; commit Fix")
     path = team.proxy.route["search_path"]
@@ -127,6 +128,7 @@ async def test_each_kind_of_change_survives_a_rebase_and_a_squash(team, change):
         await team.check_refused("git reset -q --hard first; git rebase -q origin/main; push")
 
 
+@pytest.mark.suite("ci")
 async def test_a_rebase_keeps_a_change_and_does_not_make_it_ours(team):
     await team.colleague(f"{FIX}; commit Fix")
     await team.agent(f"""git fetch -q; {OWN_EDIT}; amend; git cherry-pick @{{u}}

@@ -66,6 +66,7 @@ async def test_files_that_a_reply_could_not_send_are_only_named(runner, shop):
     assert not patch
 
 
+@pytest.mark.suite("ci")
 async def test_tracked_ci_files_are_in_the_patch_but_are_no_attachments(runner, shop):
     await start(runner, shop)
     reply = await runner.say(
@@ -359,6 +360,7 @@ async def test_an_open_question_stays_open(runner, shop):
     assert runner.decisions == ["allow_once"]
 
 
+@pytest.mark.suite("ci")
 async def test_refusals(runner, shop):
     await start(runner, shop, linked_files="ignore")
     await runner.say("sh echo PRIVATE >new")

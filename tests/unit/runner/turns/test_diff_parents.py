@@ -14,6 +14,7 @@ async def test_a_git_folder_without_head_above_is_no_repository(runner, shop, tm
     assert (await diff(runner))[0].startswith("Branch `main` in `inner`")
 
 
+@pytest.mark.suite("ci")
 async def test_the_repository_above_an_empty_git_folder_is_shown(runner, shop):
     run_script("mkdir -p lib/.git lib/work", shop)
     await start(runner, shop / "lib/work")

@@ -498,7 +498,7 @@ SUGGESTION = f"git switch -qd FETCH_HEAD; {LATER}; git push -q ~/remote HEAD:"
 SQUASH_SUGGESTION = f"git switch -q main; {LATER} -m Squash; {DELETE}"
 
 
-@QUICK
+@CI
 async def test_without_a_base_a_deleted_branch_is_reported_and_its_clone_kept(shop):
     await push_work(shop)
     shop.run(f"branch=$(git branch --show-current); {RENAME}; {DELETE}")

@@ -180,7 +180,7 @@ async def test_named_ignored_files_are_copied_and_stay_out_of_commits_and_replie
     assert "ignored files are never sent" in reply
 
 
-@QUICK
+@CI
 async def test_a_copied_plain_word_is_no_secret_if_the_projects_own_commit_has_it(shop):
     script = f"""{PLAIN}; echo .env >.git/info/exclude
         echo check_password >auth.py; echo postgresql secret123 aBcDeFgHi >a

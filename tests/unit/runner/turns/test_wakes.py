@@ -102,6 +102,7 @@ async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, monkeyp
     assert ENDED in await say(runner, "show prompt")
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("cause", ["stop", "late-stop", "kill", "daemon", "tracked"])
 async def test_some_endings_are_no_news(runner, monkeypatch, cause):
     await start(runner, command=CLAUDE if cause == "tracked" else CODEX)
