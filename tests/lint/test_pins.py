@@ -70,7 +70,16 @@ def test_pins_match_their_inputs(name: str) -> None:
 
 def test_ceiling_holds_all_of_runtime() -> None:
     """So that an environment with what the tests need serves the demo, too."""
-    assert pins("runtime").items() < pins("ceiling").items()
+    runtime, ceiling = (
+        (REQUIREMENTS / f"{name}.txt").read_text().replace("\\\n", " ")
+        for name in ("runtime", "ceiling")
+    )
+    # A test tool may need a library on Emscripten too, where Corral does not run.
+    runtime, ceiling = (
+        text.replace(" ; sys_platform != 'emscripten'", "").splitlines()
+        for text in (runtime, ceiling)
+    )
+    assert set(runtime) < set(ceiling)
 
 
 @pytest.mark.parametrize("name", list(asked_for(REQUIREMENTS / "test.in")))
