@@ -24,6 +24,7 @@ FAKE_APT = """#!/bin/sh
 echo "$@" >>"$APT_LOG"
 case "$*" in *python3-venv*) ln -s "$REAL_PYTHON" "$BIN/python3" ;; esac
 """
+PYTHON_NEEDED = "Python 3.13 to 3.15 is needed, which Debian has from release 13"
 
 
 def corral_entry(*arguments: str, env: Mapping[str, str] | None = None) -> tuple[int, str, str]:
@@ -139,7 +140,10 @@ def test_without_root_one_line_names_the_command_that_installs(bare: Bare) -> No
     install = "apt-get update && apt-get install -y --no-install-recommends"
     assert bare.run("demo") == (
         69,
-        f"corral: missing: python tmux; install as root with: {install} python3-venv tmux\n",
+        (
+            f"corral: missing: python tmux ({PYTHON_NEEDED}); "
+            f"install as root with: {install} python3-venv tmux\n"
+        ),
     )
     status, err = bare.run("test", "--full")
     assert status == 69
@@ -238,6 +242,6 @@ if os.geteuid() == 0:
         assert "install --no-install-recommends python3-venv tmux" in log.read_text()
         assert "install the Debian packages python3-venv tmux: done in" in err
         assert err.endswith(
-            "still no usable python after installing python3-venv (Debian 12 or newer is needed)\n"
+            f"still no usable python after installing python3-venv ({PYTHON_NEEDED})\n"
         )
         assert status == 69
