@@ -13,7 +13,7 @@ from tests.agents.test_overnight import kill_everything
 from tests.agents.test_sandbox import open_shell
 from tests.agents.test_work import in_subagent
 from tests.contract.agents import lines
-from tests.contract.local.kit import WAIT_S, find_paths
+from tests.contract.local.kit import WAIT_S
 from tests.harness.agents.lab import write
 
 __all__ = ["lab"]
@@ -90,7 +90,7 @@ def test_a_kill_resets_no_total_and_a_retry_grants_the_cap_once_more(lab, agent)
     with deployment.up() as up, deployment.start_saying(compose_task("HOLD{{killed}}")) as saying:
         until((lab.root / "model/killed.held").exists, WAIT_S, "the model's second request")
         if continues:
-            until(lambda: find_paths(deployment.base, "*.settled.txt"), WAIT_S, "a pause")
+            until(lambda: any(deployment.base.rglob("*.settled.txt")), WAIT_S, "a pause")
         kill_everything(up.pid)
         saying.kill()
     paid = deployment.count_paid()
@@ -137,7 +137,7 @@ def test_claudes_counted_total_is_its_own_report(lab):
         assert "finished" in deployment.say("RUN{{true}} NEXT RUN{{true}} THEN{{finished}}")
         assert "second" in deployment.say("SAY{{second}}")
         deployment.say("!usage")
-    (record,) = find_paths(deployment.base, "*.usage")
+    (record,) = deployment.base.rglob("*.usage")
     usage = json.loads(record.read_text())
     assert usage["is_estimate"]
     assert usage["cost"] > 1

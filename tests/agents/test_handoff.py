@@ -18,7 +18,7 @@ from corral.local.servers.matrix_client import shown
 from corral.local.servers.wait import until
 from corral.local.stack.bridge import PERSON, SERVER_NAME, ghost_of
 from tests.agents.test_sandbox import open_shell
-from tests.contract.local.kit import WAIT_S, find_paths
+from tests.contract.local.kit import WAIT_S
 from tests.harness.agents.lab import ENVIRONMENT, AgentLab, home_files, write, write_script
 from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start
@@ -96,7 +96,7 @@ def tell_terminal(window, base, known):
     window.enter(f"WORD-{known.rpartition(',')[2]}")
     window.shows(reply := f"remembered: {known}")
     patterns = ("projects/*/*.jsonl", "rollout-*.jsonl")
-    files = [file for pattern in patterns for file in find_paths(base.parent, pattern)]
+    files = [file for pattern in patterns for file in base.parent.rglob(pattern)]
     until(lambda: any(reply in file.read_text() for file in files), WAIT_S, "the stored reply")
 
 

@@ -13,7 +13,7 @@ from corral.gateway.redis_connection import Stream
 if TYPE_CHECKING:
     from corral.gateway.settings import GatewaySettings
 
-type Settings = "GatewaySettings | PlainSettings"
+type Settings = GatewaySettings | PlainSettings
 
 
 @dataclass(frozen=True)

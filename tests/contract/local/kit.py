@@ -29,10 +29,6 @@ from tests.harness.console import Console
 WAIT_S = 180.0
 
 
-def find_paths(folder, pattern):
-    return list(Path(folder).rglob(pattern))
-
-
 @dataclass
 class Terminal:
     process: asyncio.subprocess.Process
@@ -81,14 +77,14 @@ class Shell:
     def glob(self, pattern):
         """Find files of the deployments, in the current place or in that of earlier releases."""
         parents = (Path(self.env["XDG_STATE_HOME"]), self.folder / ".corral")
-        return [file for parent in parents for file in find_paths(parent, pattern)]
+        return [file for parent in parents for file in parent.rglob(pattern)]
 
     def reserve_ports(self):
         """Keep other tests from taking a stopped deployment's ports, as long as this shell exists.
 
         `corral up` reserves them only during its first start.
         """
-        for path in find_paths(self.folder, "facts.json"):
+        for path in self.folder.rglob("facts.json"):
             with suppress(OSError, ValueError, KeyError):
                 port = json.loads(path.read_text())["bridge_port"]
                 holder = socket.socket()
