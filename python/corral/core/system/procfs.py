@@ -5,9 +5,12 @@ import functools
 import os
 import signal
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from corral.core.errors import UnavailableError
+
+if TYPE_CHECKING:
+    import ctypes
 
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _STAT_MAX_BYTES: Final = 4096
@@ -94,10 +97,17 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
         _syscall(_SYS_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
 
 
+@functools.cache
+def _load_libc() -> "ctypes.CDLL":
+    import ctypes
+
+    return ctypes.CDLL(None, use_errno=True)
+
+
 def _syscall(*arguments: int) -> int:
     import ctypes
 
-    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
+    result: int = _load_libc().syscall(*map(ctypes.c_long, arguments))
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
