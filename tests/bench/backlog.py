@@ -5,7 +5,6 @@ The ideal time is that of the tasks' work alone, on the processes that are not l
 """
 
 import asyncio
-import itertools
 import math
 import os
 import statistics
@@ -13,15 +12,14 @@ import sys
 import time
 
 from corral.local.servers import wait
-from corral.local.stack.bridge import ghost_of
+from tests.bench import commands
 from tests.bench.bridge import backlog as waiting_tasks
+from tests.bench.chat import GHOST, Chat
 from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import NioPerson
-from tests.harness.chain.stack import AGENT
 from tests.harness.night.backlog_stack import PROCESSES, BacklogStack
 
-GHOST = ghost_of(AGENT)
 TASK_S = 10.0
 PAUSE_S = 3.7  # between messages, so that they meet the tasks in every phase
 IDLE_REPLIES = 7
@@ -33,24 +31,6 @@ BOUNDS: Bounds = {
     "… memory of 20": (("waiting", "memory_ratio"), 1.05, 1.05, False),
 }
 ANSWERED = "SELECT count(*) FROM bridge_issues WHERE reason = 'answered'"
-
-
-class Chat:
-    def __init__(self, person, room_id):
-        self._person = person
-        self._room_id = room_id
-        self._numbers = itertools.count()
-
-    async def time_reply(self, text, answer):
-        started_s = time.monotonic()
-        await self._person.say(self._room_id, text)
-        await self._person.sees(self._room_id, GHOST, answer)
-        return time.monotonic() - started_s
-
-    async def time_echo_ms(self, pause_s):
-        await wait.at(time.monotonic() + pause_s)
-        word = f"echo-{next(self._numbers)}-end"
-        return await self.time_reply(f"sh echo {word}", word) * 1000
 
 
 async def measure_tasks(tasks, task_s=TASK_S):
@@ -89,6 +69,8 @@ def show(figures):
     for name in ("tasks", "replies", "waiting", "load"):
         if name in figures:
             print(f"{name}: {listed(figures[name])}")
+    for count, times in figures.get("commands", {}).items():
+        print(f"with {count} tasks and pull requests, ms: {listed(times)}")
     show_bounds(figures["bounds"])
 
 
@@ -100,9 +82,10 @@ def main():
     figures = asyncio.run(measure_tasks(6 if given.quick else 20))
     figures["load"] = {"before": load, "after": os.getloadavg()[0]}
     if given.quick:
-        figures["left_to_full_run"] = ["waiting tasks at rest"]
+        figures["left_to_full_run"] = ["waiting tasks at rest", "the commands"]
     else:
         figures["waiting"] = asyncio.run(waiting_tasks.measure())
+        figures["commands"] = asyncio.run(commands.measure())
     figures["bounds"] = judged(figures, BOUNDS)
     return finish(given, figures, show)
 

@@ -46,32 +46,33 @@ def read_resident_mib():
     return int(re.search(r"VmRSS:\s*(\d+)", Path("/proc/self/status").read_text())[1]) / 1024
 
 
-def store_records(folder, forge, count):
+def store_records(directory, forge, count, address):
     """Open that many pull requests, whose checks passed a day ago. Return their forge's plan."""
     from corral.runner.follow import event_rules
     from corral.runner.follow.poll_main import run_poll
     from corral.runner.follow.poll_messages import PollRequest, PollTarget
     from corral.runner.follow.record_store import RecordStore
-    from corral.runner.follow.records import Address, PullRecord
+    from corral.runner.follow.records import PullRecord
     from corral.runner.follow.snapshots import ReadDepth
     from corral.runner.forge.tokens import build_routes
 
-    commit = forge.add_commit("corral/1", {"file": "new"})
+    earlier = len(forge.pulls)
+    commit = forge.add_commit(f"corral/{earlier + 1}", {"file": "new"})
     forge.set_check(commit, "unit", "success")
-    for number in range(1, count + 1):
+    for number in range(earlier + 1, earlier + count + 1):
         (forge.bare / f"refs/heads/corral/{number}").write_text(f"{commit}\n")
         forge.add_pull(f"corral/{number}", body="A description. " * 100)
     plan = ForgePlan(variable="T", kind=forge.kind, url=forge.url, repository=forge.repository)
     route = build_routes({"shop": plan}, {"T": forge.token})["shop"]
-    poll_request = PollRequest(route, [PollTarget(1, None, ReadDepth.ALL)], requests_max=100)
+    first = forge.pulls[earlier].number
+    poll_request = PollRequest(route, [PollTarget(first, None, ReadDepth.ALL)], requests_max=100)
     snapshot = (
         asyncio.run(run_poll(poll_request))
-        .snapshots[1]
+        .snapshots[first]
         ._replace(base_commit=forge.read_branch("main"))
     )
-    store = RecordStore(folder / f"channels/pulls-{AGENT}/a2a", spool=None)
-    address = Address("shared", channel="chat", is_from_person=True)
-    for one in forge.pulls:
+    store = RecordStore(directory, spool=None)
+    for one in forge.pulls[earlier:]:
         pull = snapshot.status.pull._replace(
             number=one.number, branch=one.branch, updated=one.updated
         )
@@ -79,7 +80,6 @@ def store_records(folder, forge, count):
         record = PullRecord("shop", forge.repository, one.number, one.branch, pull.url, address, 0)
         record = record._replace(skips_past=True, read_ms=wall_ms())
         store.save(event_rules.apply_snapshot(record, seen, wall_ms() - 86_400_000))
-    (folder / "token").write_text(f"T={forge.token}\n")
     return plan
 
 
@@ -134,6 +134,7 @@ def run_runner(*arguments):
 
 def measure(count, rounds):
     """The runner has a fresh process, so that neither the mock nor an earlier import counts."""
+    from corral.runner.follow.records import Address
     from tests.harness.forge.mocks import GitHubMock
 
     with (
@@ -141,7 +142,9 @@ def measure(count, rounds):
         GitHubMock(Path(name, "forge")) as forge,
         ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as executor,
     ):
-        plan = store_records(Path(name), forge, count)
+        address = Address("shared", channel="chat", is_from_person=True)
+        plan = store_records(Path(name, f"channels/pulls-{AGENT}/a2a"), forge, count, address)
+        Path(name, "token").write_text(f"T={forge.token}\n")
         polls, figures = executor.submit(run_runner, Path(name), plan, rounds).result()
     figures["poll_cpu_ms"] = take_median(1000 * cpu_s for cpu_s, _ in polls)
     figures["cpu_percent"] = take_median(100 * cpu_s / interval_s for cpu_s, interval_s in polls)

@@ -8,6 +8,8 @@ PROCESSES = 3
 
 
 class BacklogStack(PullStack):
+    constants = ()  # the runner polls at its real pace
+
     def __init__(self):
         super().__init__(1)
 

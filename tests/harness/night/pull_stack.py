@@ -42,6 +42,8 @@ CONSTANTS = (
 class PullStack(NightStack):
     """A chain whose nights share one repository. `readings` counts the requests for each path."""
 
+    constants: Sequence[str] = CONSTANTS
+
     def __init__(self, jobs: int) -> None:
         super().__init__("stub", jobs, None)
         self.forge = GitHubMock(self.base / "forge")
@@ -75,7 +77,7 @@ class PullStack(NightStack):
         def command(start: int) -> Sequence[str]:
             words = list(launch(start))
             end = words.index("--")
-            words[end:end] = [f"--set=corral.runner.{constant}" for constant in CONSTANTS]
+            words[end:end] = [f"--set=corral.runner.{constant}" for constant in self.constants]
             sandbox = self._plan_sandbox().format_json()
             return [*words, f"--sandbox={sandbox}", f"--env-file={self.base / 'secrets'}"]
 
