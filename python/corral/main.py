@@ -186,11 +186,16 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
     import shlex
 
     from corral.overview import chain, tracing
+    from corral.overview.readers import Readers
     from corral.programs import ENV_FILE
 
     here, variables, directories, _ = _find_services(chosen)
-    records = asyncio.run(tracing.collect_records(any_id, here, variables, within_s))
-    traced = chain.build_chain(records)
+
+    async def collect_records() -> tracing.Records:
+        async with Readers(here, variables, within_s) as readers:
+            return await tracing.collect_records(any_id, readers)
+
+    traced = chain.build_chain(asyncio.run(collect_records()))
     output.show(traced.as_dict(any_id), "\n".join(traced.lines()))
     if output.as_json:
         return

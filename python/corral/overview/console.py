@@ -190,11 +190,7 @@ class Console:
         any_id = request.query.get("id", "")
         if not 0 < len(any_id) <= ID_MAX_CHARS or any_id[0] == "-" or not any_id.isprintable():
             raise UsageError("that is not the id of a message")
-        readers = self._readers
-        await readers.start()
-        records = await tracing.collect_records(
-            any_id, readers.here, readers.variables, ask=readers.ask
-        )
+        records = await tracing.collect_records(any_id, self._readers)
         request_id, at_ms = identify_request(records)
         message = await self._messages.find(request_id, at_ms, wall_ms())
         dismissable = message["id"] if message and message["attention"] else None

@@ -45,6 +45,10 @@ class Readers:
     async def ask(self, service: str, question: Question) -> Answer:
         return await self._readers[service].ask(question)
 
+    async def ask_at_once(self, service: str, question: Question) -> Answer:
+        """Ask without waiting for an earlier question, which one agent's daemon may hold up."""
+        return await self._readers[service].ask_at_once(question)
+
     async def stop_old(self) -> None:
         """End each process at its age limit, so that an unused console keeps none. Runs forever."""
         while True:
@@ -80,6 +84,12 @@ class _Reader:
             return programs.timed_out(question, self._within_s)
         except (OSError, ValueError) as error:
             return programs.cannot_run(self._program, question, error)
+
+    async def ask_at_once(self, question: Question) -> Answer:
+        if not self._lock.locked():
+            return await self.ask(question)
+        (answer,) = await programs.query(self._program, [question], self._variables, self._within_s)
+        return answer
 
     async def start_if_idle(self) -> None:
         if not self._lock.locked():

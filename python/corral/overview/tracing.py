@@ -8,14 +8,14 @@ new id appears.
 import asyncio
 import json
 import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 from corral.core.errors import UsageError
-from corral.overview import ANSWER_S
-from corral.programs import Answer, Program, Question, query
+from corral.overview.readers import Readers
+from corral.programs import Program, Question
 
 BRIDGE = "a2a-bridge"
 GATEWAY = "corral-gateway"
@@ -36,7 +36,6 @@ UNKNOWN_HINT: Final = (
 )
 
 Data = Mapping[str, Any]
-Ask = Callable[[str, Question], Awaitable[Answer]]  # takes a service's name
 
 
 @dataclass
@@ -73,26 +72,14 @@ def daemon_key(agent: str) -> str:
     return f"{COWBOY} {agent}"
 
 
-async def collect_records(
-    any_id: str,
-    here: Sequence[Program],
-    variables: Mapping[str, str],
-    within_s: float = ANSWER_S,
-    ask: Ask | None = None,
-) -> Records:
+async def collect_records(any_id: str, readers: Readers) -> Records:
     """Collect all records of the message with this id.
-
-    By default each query starts a program; `ask` replaces that.
 
     Raises `UsageError` if no service knows the id, or if it matches several messages.
     """
-    programs = {program.name: program for program in here}
-
-    async def run_program(name: str, question: Question) -> Answer:
-        return (await query(programs[name], [question], variables, within_s))[0]
-
-    agents = await asyncio.to_thread(_read_agents, here, variables)
-    tracer = _Tracer(frozenset(programs), agents, ask or run_program)
+    await readers.start()
+    agents = await asyncio.to_thread(_read_agents, readers.here, readers.variables)
+    tracer = _Tracer(readers, agents)
     await tracer.look_up_id(any_id)
     if tracer.records.several:
         raise UsageError(
@@ -114,12 +101,13 @@ async def collect_records(
 
 
 class _Tracer:
-    def __init__(self, here: frozenset[str], agents: Mapping[str, Sequence[str]], ask: Ask) -> None:
+    def __init__(self, readers: Readers, agents: Mapping[str, Sequence[str]]) -> None:
         self.jobless = ""
-        self._ask = ask
+        self._readers = readers
         self._asked: set[tuple[str, ...]] = set()
         self._agents = list(agents)
         wakers = (f"{agent}.{name}" for agent, names in agents.items() for name in names)
+        here = frozenset(program.name for program in readers.here)
         self.records = Records(here=here, wakers=frozenset(wakers))
 
     async def look_up_id(self, any_id: str) -> None:
@@ -177,7 +165,7 @@ class _Tracer:
         if name not in self.records.here or (name, *words) in self._asked:
             return None
         self._asked.add((name, *words))
-        answer = await self._ask(name, Question("it", words))
+        answer = await self._readers.ask_at_once(name, Question("it", words))
         if answer.code == SEVERAL:
             self.records.several.append(answer.trouble)
         elif answer.code in JOBLESS:

@@ -3,6 +3,7 @@
 The programs are stubs that know one message. tests/contract/local/test_trace.py uses the real ones.
 """
 
+import asyncio
 import json
 import os
 import stat
@@ -14,9 +15,10 @@ import pytest
 
 from corral.core.errors import UsageError
 from corral.cowboy.explain import rules
-from corral.overview import chain, tracing
+from corral.overview import ANSWER_S, chain, tracing
 from corral.overview.chain import Chain
-from corral.programs import PROGRAMS
+from corral.overview.readers import Readers
+from corral.programs import PROGRAMS, Question
 
 ENTRY, OUTBOX = "1732935482123-0", "1732935489000-0"
 TURN = f"scout.a2a.1.{ENTRY}"
@@ -53,20 +55,24 @@ THE_WAKE: dict[str, Any] = {
 }  # fmt: skip
 
 PROGRAM = """#!/bin/sh
-words=
-for word; do test "$word" = --json || words="$words $word"; done
-case "$words" in
+answer() {{
+case "$1" in
 {cases}
 *) response={unknown} ;;
 esac
 printf '%s\\n' "$response"
+}}
+if test "$1" = query; then while read -r line; do answer "$line"; done; exit; fi
+words=
+for word; do test "$word" = --json || words="$words, \\"$word\\""; done
+answer "[${{words#, }}]"
 """
 
 
 def render_program(known: dict[str, Any]) -> str:
-    """Return a shell script, because each trace starts dozens of programs."""
+    """Return a shell script that answers one command, or one on each line."""
     cases = [
-        f"{quote(' ' + words)}) response={quote(json.dumps(response))} ;;"
+        f"{quote(json.dumps(words.split()))}) response={quote(json.dumps(response))} ;;"
         for words, response in known.items()
         if response is not None
     ]
@@ -122,7 +128,8 @@ class Host:
             "PATH": f"{bin_}{os.pathsep}{os.environ['PATH']}",
             "COWBOY_CONFIG_DIR": str(config.parent),
         }
-        return chain.build_chain(await tracing.collect_records(any_id, PROGRAMS, variables))
+        async with Readers(PROGRAMS, variables, ANSWER_S) as readers:
+            return chain.build_chain(await tracing.collect_records(any_id, readers))
 
 
 @pytest.fixture
@@ -374,3 +381,20 @@ async def test_an_id_of_several_messages_names_them(host: Host) -> None:
         with pytest.raises(UsageError, match="matches several messages") as refused:
             await host.trace(any_id)
         assert hint in refused.value.hint
+
+
+async def test_a_question_that_hangs_holds_up_no_other(tmp_path: Path) -> None:
+    program = tmp_path / "cowboy"
+    hang = 'test "$1" = query && exec cat 3>&1 >/dev/null'
+    program.write_text(f"#!/bin/sh\n{hang}\necho '{{\"explanations\": []}}'\n", encoding="utf-8")
+    program.chmod(stat.S_IRWXU)
+    variables = {"PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}"}
+    async with Readers(PROGRAMS, variables, ANSWER_S) as readers:
+        frozen, healthy = (
+            asyncio.create_task(readers.ask_at_once("cowboy", Question("it", ("explain", agent))))
+            for agent in ("frozen", "healthy")
+        )
+        assert (await healthy).data == {"explanations": []}
+        assert not frozen.done()
+        frozen.cancel()
+        await asyncio.gather(frozen, return_exceptions=True)
