@@ -220,7 +220,7 @@ class BridgeSettings(ServiceSettings):
         default=None, description="Daily budget of each agent."
     )
     unprompted_budget: BudgetSettings | None = Field(
-        default=None, description="Daily budget of each agent for schedules and webhooks."
+        default=None, description="Daily budget of each agent for work that no person requested."
     )
     unprompted_share: float = Field(
         default=0.8,

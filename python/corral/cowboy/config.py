@@ -263,7 +263,7 @@ class Project(_Model):
     base_branch: Text = Field(
         default="",
         description="Where clones start, such as `main` or `origin/main`; empty for the "
-        "repository's current branch, or with a token for what the server has.",
+        "repository's current branch, as the server has it.",
     )
     copy_ignored: tuple[Annotated[Text, AfterValidator(_inner_path)], ...] = Field(
         default=(),

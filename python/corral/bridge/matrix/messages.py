@@ -161,7 +161,7 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     ),
     Reason.AGENT_BUDGET: "This agent has used up its daily budget, and runs nothing more today.",
     Reason.UNPROMPTED_BUDGET: (
-        "This agent's daily budget for schedules and webhooks is used up, so they are skipped."
+        "This agent's daily budget for work that no person requested is used up, so it is skipped."
     ),
     Reason.SHARE_BUDGET: (
         "This webhook, or this schedule's owner, has used up its share of the agent's daily budget."
