@@ -50,11 +50,29 @@ SETTINGS = {
     f"{_AGENT}.sources.<name>.runner": (_SOURCES, get_args(Runner)),
     "services.tamq.users.<name>.settings": ("tamq-cli.md#settings", [TamqSettings]),
 }
-_UNSTATED_DEFAULTS = (None, "null", "false", "{ }", "[ ]", "the file of this package")
-# Sentences of many options, which the page says once.
+_UNSTATED_DEFAULTS = (None, "null", "false", '""', "{ }", "[ ]", "the file of this package")
+# Options that are only named, because another text describes them.
+_NAMED_ONLY = {
+    r"agents\.<name>\.[a-zA-Z]+File": "The secret files of those settings",
+    r"agents\.<name>\.skills\.\*\.\w+": "The fields of an A2A skill",
+    r"metrics\.rules": "The service's [alert rules](metrics.md#dashboards-and-alerts)",
+    r"redis\.external\.(\w+File|replicaTimeoutMs|sentinelUsername)": (
+        "As [cowboy's settings](settings.md#cowboy)"
+    ),
+}
+# Sentences that the reference says once, elsewhere.
 _COMMON = re.compile(
     r" (They are stored in the Nix store, so do not put secrets here"
     r"|The \w+ reference lists the defaults"
+    r"|Unset: generated at first boot"
+    r"|The ledger identifies an agent by name, so renaming creates a new agent"
+    r"|With accounts on another server it is optional, and found through `.well-known`"
+    r"|Each has its own token and sees only its own tasks"
+    r"|Each has an inbox and an outbox"
+    r"|If false, the restart interrupts them at once"
+    r"|Any entry enables NAT and IPv4 forwarding on the host; see `restrictForwarding`"
+    r"|Each joins the namespace of a local Redis and gets the systemd credential `[^`]+`"
+    r"|To reset a password or deactivate an account, see `[^`]+`"
     r"|The bridge gets it as a (systemd )?credential)\."
 )
 
@@ -69,6 +87,11 @@ def is_setting(option):
     parent, _, key = option["name"].rpartition(".")
     _, models = SETTINGS.get(parent, ("", []))
     return any(key in model.model_fields for model in models)
+
+
+def _is_table_of_settings(option):
+    """The link to its settings stands for it."""
+    return option["name"] in SETTINGS and option["name"].endswith(".settings")
 
 
 def _find_service(option):
@@ -95,6 +118,8 @@ def _needs_example(option, listed):
 def _describe_own(option, listed, service):
     name = option["name"].removeprefix(f"{service}.")
     text = f"- `{name}`{' (read-only)' if option['readOnly'] else ''}: "
+    if option["type"] == "package":
+        return f"{text}Default: {_quote(option['default'].partition(',')[0])}.\n"
     text += _COMMON.sub("", " ".join(option["description"].split()))
     if choices := re.search(r"one of (.*)", option["type"]):
         text += f" One of {choices[1]}."
@@ -124,8 +149,16 @@ def _render_service(service, listed):
     entries = {
         option["name"]: _describe_own(option, listed, service)
         for option in listed
-        if not is_setting(option)
+        if not is_setting(option) and not _is_table_of_settings(option)
     }
+    for pattern, meaning in _NAMED_ONLY.items():
+        matches = [re.fullmatch(rf"{service}\.{pattern}", name) for name in entries]
+        if found := [match for match in matches if match]:
+            first, *others = (match[0].removeprefix(f"{service}.") for match in found)
+            label = ", ".join([f"`{first}`", *(f"`.{name.rpartition('.')[2]}`" for name in others)])
+            for match in found:
+                del entries[match[0]]
+            entries[found[0][0]] = f"- {label}: {meaning}.\n"
     first_with = {}
     for name, entry in entries.items():
         label, _, meaning = entry.partition(": ")

@@ -9,11 +9,21 @@ import click
 
 from corral.bridge.main import cli as bridge_cli
 from corral.cowboy.main import cli as cowboy_cli
+from corral.local.config.agents import LOCAL_FIELDS
+from corral.local.config.declarations import AGENT_SETTINGS, PROJECT_SETTINGS
 from corral.main import HELP_SECTIONS, LocalCommand
 from corral.main import cli as corral_cli
 from corral.tamq.main import cli as tamq_cli
 
 PROGRAMS = {"a2a-bridge": bridge_cli, "cowboy": cowboy_cli, "tamq": tamq_cli}
+# The page of `corral` describes each of these once, for all commands.
+SHARED_OPTIONS = frozenset({"--dir", "--json", "--timeout"})
+# The key that each flag sets, if settings.md describes that key.
+KEY_OF_FLAG = {
+    setting.flag.name: key
+    for key, setting in (*AGENT_SETTINGS.items(), *PROJECT_SETTINGS.items())
+    if key not in LOCAL_FIELDS
+}
 
 
 def leaves(words, command):
@@ -83,6 +93,8 @@ def list_options(actions):
     for action in actions:
         if isinstance(action, argparse._SubParsersAction):
             rows += [(one.dest, one.help) for one in action._choices_actions]
+        elif key := KEY_OF_FLAG.get(next(iter(action.option_strings), "")):
+            rows.append((spell_argument(action), f"[`{key}`](settings.md#sourcesjson)"))
         elif action.dest != "help" and action.help != argparse.SUPPRESS:
             rows.append((spell_argument(action), (action.help or "") % vars(action)))
     return rows
@@ -104,6 +116,8 @@ def format_options(rows, described):
     repeated = []
     for row in rows:
         flags, meaning = row
+        if flags.split()[0] in SHARED_OPTIONS:
+            continue
         if meaning and row in described:
             repeated.append(f"`{flags.split()[0].rstrip(',')}`")
         else:

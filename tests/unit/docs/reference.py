@@ -1,7 +1,6 @@
 """The generated parts of docs/reference. `python -m tests.unit.docs.reference` writes them."""
 
 import importlib
-import inspect
 import json
 import pkgutil
 import re
@@ -23,15 +22,13 @@ from corral.core.redis.settings import RedisSettings
 from corral.cowboy.config_schema import json_schema
 from corral.cowboy.daemon import metrics as gauges
 from corral.cowboy.settings import CowboySettings
+from corral.cowboy.source_faults import ANOMALIES
 from corral.gateway import metrics as gateway_metrics
 from corral.gateway.settings import GatewaySettings
 from corral.tamq import domain
-from corral.tamq.daemon import server
 from corral.tamq.errors import CODES
-from corral.tamq.protocol import frames, requests
 from corral.tamq.protocol.schema import schema_text
 from corral.tamq.settings import TamqSettings
-from corral.tamq.storage import endpoints
 from tests.unit.docs.commands import render_commands, render_corral
 from tests.unit.docs.tuning import is_tuning, is_tuning_field
 
@@ -42,6 +39,13 @@ PART = re.compile(
 # The sentences at the end of a notice that tell its reader what to do.
 ADVICE = re.compile(
     r"(?<=\.) (Ask|Check|For|If|Invite|Let|Please|Raise|Reply|Send|To|Try|Use|Verify) .*"
+)
+# Reasons whose notice says no more than their code.
+PLAIN_REASON = re.compile(
+    r"attachment_\w+|queue_\w+|nothing_to_\w+|\w+_(budget_exhausted|rate_limited|not_allowed)"
+    r"|(task|run)_failed|(task_)?canceled|task_rejected|message_too_old|result_too_large"
+    r"|reply_undeliverable|retries_exhausted|room_encrypted|key_withheld|device_unverified"
+    r"|identity_changed|unencrypted|undecryptable|not_the_asker|answer_unclear|input_timeout"
 )
 TUNING = "**Tuning.** Most deployments keep these defaults."
 TUNING_ROWS_MIN = 5  # fewer need no table of their own
@@ -88,6 +92,10 @@ def _literal(value):
     return value if isinstance(value, str | Path) else json.dumps(value)
 
 
+def _format_default(value):
+    return "" if value in (None, "", [], {}) else f"`{_literal(value)}`"
+
+
 def commands_in(text, program):
     """The words after `program` in a page's commands: in code, after a prompt or sudo."""
     code = re.findall(r"^```\w*\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
@@ -116,6 +124,13 @@ def render_settings(model, prefix=None, omitted=()):
     return settings_tables(["setting", "default", "meaning"], rows)
 
 
+def render_agent_settings():
+    inherited = ("task_timeout_s", "input_wait_timeout_s", "request_timeout_s", "unprompted_budget")
+    names = ", ".join(f"`{name}`" for name in inherited)
+    tables = render_settings(AgentSettings, omitted=inherited)
+    return f"{tables}\nAn agent can also replace the bridge's {names}.\n"
+
+
 def render_sources():
     """One table for each object of the schema, so that a new runner cannot be left out."""
     schema = json_schema()
@@ -126,7 +141,7 @@ def render_sources():
         if name not in titles and "properties" in part:
             kind = part["properties"].get("kind", {}).get("const")
             parts[f'`runner` with `"kind": "{kind}"`' if kind else f"`{name}`"] = part
-    headings = ["key", "value", "default", "meaning"]
+    headings = ["key", "default", "meaning"]
     sections = []
     printed = []
     for title, part in parts.items():
@@ -145,41 +160,41 @@ def _keys(part: dict[str, Any], definitions: dict[str, Any]) -> list[tuple[bool,
     for key, value in part["properties"].items():
         if key == "kind":  # the heading has it
             continue
-        default = "required" if key in required else f"`{_literal(value.get('default', {}))}`"
-        meaning = value["description"]
+        default = "required" if key in required else _format_default(value.get("default", {}))
+        meaning = value["description"] + _name_choices(value, definitions)
         types = {one.get("type") for one in value.get("anyOf", [value])}
         numeric = not types.isdisjoint({"integer", "number"})
         tuning = is_tuning(key, numeric=numeric, required=key in required)
-        rows.append((tuning, [f"`{key}`", _value(value, definitions), default, meaning]))
+        rows.append((tuning, [f"`{key}`", default, meaning]))
     return rows
 
 
-def _value(value: dict[str, Any], definitions: dict[str, Any]) -> str:
+def _name_choices(value: dict[str, Any], definitions: dict[str, Any]) -> str:
+    """The sentence with a key's choices. Only the schema has types and ranges."""
     if "anyOf" in value:  # a value or null
         value = value["anyOf"][0]
     if "$ref" in value:
         value = definitions[value["$ref"].rsplit("/", 1)[1]]
-    if "enum" in value:
-        return " or ".join(f"`{choice}`" for choice in value["enum"])
     if "const" in value:
-        return f"`{value['const']}`"
-    if "minimum" in value and "maximum" in value:
-        return f"{value['minimum']:,} to {value['maximum']:,}"
-    if value.get("type") == "array":
-        return f"list of {value.get('minItems', 0)} to {value['maxItems']} items"
-    if "oneOf" in value or value.get("type") == "object":
-        return "object"
-    return "`true` or `false`" if value.get("type") == "boolean" else "string"
+        return f" Always `{value['const']}`."
+    choices = ", ".join(f"`{choice}`" for choice in value.get("enum", ()))
+    return f" One of {choices}." if choices else ""
 
 
 def render_cowboy_errors() -> str:
-    rows = []
-    for code, kind in sorted(error_classes().items()):
-        meaning = inspect.cleandoc(kind.__doc__ or "").split("\n\n", maxsplit=1)[0]
-        if kind is CorralError:
-            meaning = "An internal error."
-        rows.append([f"`{code}`", str(exit_code(kind)), " ".join(meaning.split())])
-    return table(["code", "exit status", "meaning"], rows)
+    return tabulate_codes({code: exit_code(kind) for code, kind in error_classes().items()})
+
+
+def tabulate_codes(statuses: dict[str, int]) -> str:
+    """List error codes by exit status. Each error's own message explains it."""
+    rows = [
+        [
+            str(status),
+            ", ".join(f"`{code}`" for code in sorted(statuses) if statuses[code] == status),
+        ]
+        for status in sorted(set(statuses.values()))
+    ]
+    return table(["exit status", "codes"], rows)
 
 
 def exit_code(kind: type[CorralError]) -> int:
@@ -209,7 +224,11 @@ def render_cowboy_metrics() -> str:
         *([f"`cowboy_{n}`", "agent, source, kind", doc] for n, doc in gauges.KIND.items()),
         *([f"`cowboy_{n}`", "agent", doc] for n, doc in gauges.AGENT.items()),
     ]
-    kinds = [[f"`{kind}`", meaning] for kind, meaning in gauges.KINDS.items()]
+    kinds = [
+        [f"`{kind}`", meaning] for kind, meaning in gauges.KINDS.items() if kind not in ANOMALIES
+    ]
+    anomalies = ", ".join(f"`{kind}`" for kind in gauges.KINDS if kind in ANOMALIES)
+    kinds.append([anomalies, "anomalies, which `cowboy doctor` explains for a day"])
     states = ", ".join(f"`{state}`" for state in gauges.STATES)
     return (
         f"{table(['metric', 'labels', 'meaning'], rows)}\n`state` is one of {states}.\n\n"
@@ -227,11 +246,19 @@ def render_gateway_metrics() -> str:
 
 
 def render_bridge_notices() -> str:
-    by_state = {}
-    for reason, text in NOTICES.items():
-        line = f"- `{reason.value}`: {ADVICE.sub('', text)}\n"
-        by_state.setdefault(TERMINAL_STATE_OF[reason].value, []).append(line)
-    return "\n".join(f"## `{state}`\n\n{''.join(lines)}" for state, lines in by_state.items())
+    sections = []
+    for state in dict.fromkeys(TERMINAL_STATE_OF[reason] for reason in NOTICES):
+        reasons = [reason for reason in NOTICES if TERMINAL_STATE_OF[reason] is state]
+        plain = [reason for reason in reasons if PLAIN_REASON.fullmatch(reason.value)]
+        lines = [
+            f"- `{reason.value}`: {ADVICE.sub('', NOTICES[reason])}\n"
+            for reason in reasons
+            if reason not in plain
+        ]
+        if plain:
+            lines.append(f"- Also {', '.join(f'`{reason.value}`' for reason in plain)}.\n")
+        sections.append(f"## `{state.value}`\n\n{''.join(lines)}")
+    return "\n".join(sections)
 
 
 def render_chat_commands() -> str:
@@ -245,46 +272,15 @@ def render_chat_commands() -> str:
     return table(["Command", "Effect", "For"], rows)
 
 
-def render_tamq_limits() -> str:
-    rows = [
-        ("a line, its newline included", f"{frames.FRAME_MAX_BYTES:,} bytes"),
-        ("body", f"{frames.BODY_MAX_BYTES:,} bytes of UTF-8, at least one"),
-        ("metadata", f"{frames.METADATA_MAX_BYTES:,} bytes of compact JSON"),
-        (
-            "`client_id`, `idempotency_key`, `correlation_id`, `endpoint_id`, `profile`, `actor`",
-            f"{frames.ID_MAX_BYTES} bytes",
-        ),
-        ("names of repositories", f"{frames.REPO_MAX_BYTES} bytes"),
-        ("`provenance`", f"{requests.PROVENANCE_MAX_BYTES} bytes"),
-        ("`label`", f"{requests.LABEL_MAX_BYTES} bytes"),
-        ("`why`", f"{requests.WHY_MAX_BYTES} bytes"),
-        ("repositories of a session", str(requests.REPOS_MAX)),
-        ("`terminal`", f"{requests.TERMINAL_MAX_BYTES:,} bytes of compact JSON"),
-        ("a page", f"{requests.PAGE_MAX} messages, {requests.PAGE_DEFAULT} by default"),
-        ("live sessions", str(endpoints.ENDPOINTS_MAX)),
-        ("attempts", f"{domain.ATTEMPTS_MIN} to {domain.ATTEMPTS_MAX}"),
-        ("connections", f"{server.CONNECTIONS_MAX:,} (a setting)"),
-        ("read timeout", f"{server.READ_TIMEOUT_S:g} s (a setting)"),
-    ]
-    return table(["item", "limit"], [list(row) for row in rows])
-
-
 def render_tamq_states() -> str:
     lines = (domain.__doc__ or "").splitlines()
     return "\n".join(line for line in lines if line.startswith("|")) + "\n"
 
 
 def render_tamq_errors() -> str:
-    rows = [
-        [
-            f"`{code}`",
-            "yes" if kind.retryable else "no",
-            str(kind.exit_code),
-            " ".join(inspect.cleandoc(kind.__doc__ or "").split()),
-        ]
-        for code, kind in sorted(CODES.items())
-    ]
-    return table(["code", "retryable", "exit status", "meaning"], rows)
+    codes = tabulate_codes({code: kind.exit_code for code, kind in CODES.items()})
+    retryable = " and ".join(f"`{code}`" for code in sorted(CODES) if CODES[code].retryable)
+    return f"{codes}\nOnly {retryable} are retryable.\n"
 
 
 def render_faults() -> str:
@@ -293,16 +289,13 @@ def render_faults() -> str:
 
     groups = {}
     for kind, codes in fault_kinds.CODES.items():
-        alert = "If it lasts." if kind.must_last else "At once."
-        if kind.reason:
-            alert = "No."
-        groups.setdefault((alert, quote(kind.instead)), []).extend(codes.split())
-    rows = [[quote(codes), alert, instead] for (alert, instead), codes in groups.items()]
-    return table(["codes", "alert", "reported instead"], rows)
+        alert = "No." if kind.reason else "If it lasts." if kind.must_last else "At once."
+        groups.setdefault(alert, []).extend(codes.split())
+    return table(["alert", "codes"], [[alert, quote(codes)] for alert, codes in groups.items()])
 
 
 PARTS = {
-    "bridge-agents": lambda: render_settings(AgentSettings),
+    "bridge-agents": render_agent_settings,
     "schedules": lambda: render_settings(ScheduleSettings),
     "webhooks": lambda: render_settings(HookSettings),
     "bridge-commands": lambda: render_commands("a2a-bridge"),
@@ -322,7 +315,6 @@ PARTS = {
     "sources": render_sources,
     "tamq-commands": lambda: render_commands("tamq"),
     "tamq-errors": render_tamq_errors,
-    "tamq-limits": render_tamq_limits,
     "tamq-settings": lambda: render_settings(TamqSettings, "TAMQ"),
     "tamq-states": render_tamq_states,
 }

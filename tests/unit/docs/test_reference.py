@@ -25,6 +25,7 @@ from tests.lint.repository import ROOT
 from tests.unit.docs import commands, reference, tuning
 
 BRIDGE_PAGE = reference.PAGES / "bridge.md"
+DESIGN_PAGE = ROOT / "python" / "corral" / "README.md"
 SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
 
 
@@ -123,7 +124,7 @@ def test_every_count_has_its_meaning() -> None:
 
 
 def test_every_operation_is_documented_and_has_both_schemas() -> None:
-    page = (reference.PAGES / "tamq-protocol.md").read_text()
+    page = (reference.PAGES / "tamq-protocol.md").read_text() + DESIGN_PAGE.read_text()
     assert set(REQUESTS) == set(ANSWERS)
     for op in REQUESTS:
         assert f"| `{op}` |" in page
@@ -150,7 +151,7 @@ def test_every_fault_that_doctor_finds_is_documented() -> None:
 
 
 def test_every_reason_of_readiness_and_every_answer_is_documented() -> None:
-    page = BRIDGE_PAGE.read_text()
+    page = BRIDGE_PAGE.read_text() + DESIGN_PAGE.read_text()
     ready = Path(service.__file__).read_text().partition("async def ready")[2]
     reasons = set(re.findall(r'return "([a-z_]+)"', ready)) | {"probe_timeout"}
     answers = set(re.findall(r'"(M_[A-Z_]+)"', Path(server.__file__).read_text())) | {

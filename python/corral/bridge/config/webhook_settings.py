@@ -66,7 +66,7 @@ class HookSettings(BaseModel):
         default=BODY_MAX_BYTES,
         ge=1,
         le=BODY_MAX_BYTES,
-        description="Largest payload. One that is too large for the prompt is sent as a file.",
+        description="Largest payload.",
     )
     rate_per_min: float = Field(default=30.0, ge=0, description="Accepted deliveries. 0: no limit.")
     burst: int = Field(default=30, ge=1, le=100_000, description="Deliveries accepted at once.")

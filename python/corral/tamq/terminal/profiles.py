@@ -32,7 +32,7 @@ class Layout(StrEnum):
 
 @dataclass(frozen=True)
 class Profile:
-    """The keys are documented in docs/reference/tamq-terminals.md."""
+    """The keys are documented in the README beside this file."""
 
     name: str
     layout: Layout
