@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from corral.cowboy.cli import check_wait
 from corral.cowboy.main import cli
-from corral.runner.forge import command_handlers, home_branches, pull_opening
+from corral.runner.forge import command_handlers, home_branches
 from corral.runner.forge.journal import Entry, Step, read_entries
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GIT_ENV
@@ -111,7 +111,6 @@ def start_agent(forge, remote, folder, monkeypatch):
         monkeypatch.setenv("HOME", str(folder))
         monkeypatch.chdir(agent.clone)
         monkeypatch.setattr(check_wait, "time", agent.clock)
-        monkeypatch.setattr(pull_opening, "LATE_CREATION_S", 0)
         thread = threading.Thread(target=loop.run_forever)
         thread.start()
         try:

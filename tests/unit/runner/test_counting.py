@@ -135,9 +135,9 @@ class Bench:
 
 
 @pytest.fixture
-async def bench(tmp_path, blockbuster, monkeypatch):
+async def bench(tmp_path, blockbuster, clock):
     blockbuster.deactivate()
-    monkeypatch.setattr(counter, "REFUSAL_DELAY_S", 0)
+    clock.skip_waits(counter, 2)  # before a refusal
     made = Bench(tmp_path / "spending")
     async with RawTestServer(made.respond) as server, aiohttp.ClientSession() as made.http:
         made.origin = f"http://127.0.0.1:{server.port}"

@@ -96,7 +96,8 @@ def test_lost_response_still_gives_the_link(agent, forge):
     assert agent.list_steps() == ["opening", "opened"]
 
 
-def test_repeat_looks_again_for_a_creation_that_timed_out(agent, forge):
+def test_repeat_looks_again_for_a_creation_that_timed_out(agent, forge, clock):
+    clock.skip_waits(pull_opening, 5)
     forge.intercept = lambda request: Response(504) if request.method == "POST" else None
     assert "repeat the command" in agent.open(status=69)
     late = [request for request in forge.requests if request.method == "POST"]

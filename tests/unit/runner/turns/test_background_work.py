@@ -1,5 +1,6 @@
 """Work outside a prompt is listed, can be stopped, and is finished only once that is reported."""
 
+import asyncio
 import json
 import os
 import signal
@@ -12,10 +13,10 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import Action, Query
 from corral.local.servers.wait import until_true
-from corral.runner.acp.machine import signs
 from corral.runner.acp.session import slash_commands
 from corral.runner.protocol.messages import Finished, Go, Late
 from corral.runner.replies.quiet import QUIET_REPLY
+from corral.runner.supervision import termination
 from corral.runner.vendors import claude, claude_work, codex
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.conftest import STUB
@@ -124,17 +125,19 @@ async def test_a_timer_ends_with_its_program_and_no_later_process_revives_it(run
     assert not is_alive(server)
 
 
-async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(
-    runner, clock, monkeypatch
-):
+async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(runner, clock):
     clock.skip_waits(slash_commands, 2)
-    monkeypatch.setattr(signs, "GOAL_PAUSE_MS", 600_000)
     await runner.start(command=CODEX, late_output=True)
+    clock.stop()  # a goal that starts no turn expires after five seconds
     await say(runner, "/goal pass the tests", b"bob")
-    await stop(runner, f"sh {WORK}")  # another person's request
+    async with clock.passing_timers(termination):
+        await stop(runner, f"sh {WORK}")  # another person's request
     await say(runner, "hello")
     assert runner.decisions == []
-    assert await ask(runner, Action.STOP, b"bob") == [("goal", "pass the tests", "ended")]
+    report = asyncio.create_task(ask(runner, Action.STOP, b"bob"))
+    await until_true(lambda: runner.decisions, WAIT_S, "the goal's end")
+    clock.resume()
+    assert await report == [("goal", "pass the tests", "ended")]
     assert runner.decisions == ["goal-clear"]
     await say(runner, "hello")
     assert runner.decisions == ["goal-clear", "goal-pause"]

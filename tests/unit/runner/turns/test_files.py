@@ -11,7 +11,6 @@ import pytest
 from corral.core.wire import attachments
 from corral.core.wire.attachments import Attachment
 from corral.local.servers.wait import until_true
-from corral.runner.acp.machine import own_turns
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.projects.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
@@ -60,15 +59,13 @@ async def test_a_file_from_a_time_when_two_were_working_is_not_sent(shared):
     assert await list_sent(shared, "yes", approval=question.approval.encode()) == []
 
 
-async def test_a_background_command_makes_files_its_own_only_while_it_runs(
-    runner, tmp_path, monkeypatch
-):
-    monkeypatch.setattr(own_turns, "REPORT_GRACE_S", 600)
+async def test_a_background_command_makes_files_its_own_only_while_it_runs(runner, tmp_path, clock):
     await runner.start(working_directory=str(tmp_path), late_output=True)
     os.mkfifo(tmp_path / "go")
     await runner.say("sh (read line <go; printf late >chart) >/dev/null 2>&1 &")
     await asyncio.to_thread((tmp_path / "go").write_text, "\n")
     await until_true(lambda: any(runner.channels.rglob("*.files")), WAIT_S, "the end of its work")
+    clock.stop()  # while the agent may still react to that end
     await pass_tick()
     (tmp_path / "report").write_text("from the desk")
     await pass_tick()

@@ -75,7 +75,7 @@ async def test_a_conversations_other_commands_are_spared(runner):
     assert is_alive(server)
 
 
-async def test_no_work_is_blamed_for_another_programs_writes(runner, disk, monkeypatch):
+async def test_no_work_is_blamed_for_another_programs_writes(runner, disk, clock, monkeypatch):
     verdicts = []
     find_fillers = watch.find_fillers
 
@@ -83,7 +83,7 @@ async def test_no_work_is_blamed_for_another_programs_writes(runner, disk, monke
         verdicts.append(await find_fillers(*arguments))
         return verdicts[-1]
 
-    monkeypatch.setattr(writers, "SLOW_ROUND_S", 0.01)
+    clock.skip_waits(writers)  # its polling has a deadline
     monkeypatch.setattr(watch, "find_fillers", record_verdict)
     await runner.start()
     await start_work(runner, 'sh echo $$ >"$HOME/started"\npause\nspared')
@@ -120,11 +120,12 @@ class Writer:
 
 
 @pytest.fixture
-async def watched(disk, monkeypatch, blockbuster):
+async def watched(disk, clock, blockbuster):
     """A writer, and a function that makes the watch take one reading."""
     blockbuster.deactivate()
-    monkeypatch.setattr(writers, "SLOT_S", 0.005)
-    monkeypatch.setattr(writers, "SLOW_ROUND_S", 0.01)
+    clock.stop()
+    clock.skip_waits(writers)
+    clock.skip_waits(watch)
     script = 'exec 3>log; while read size; do head -c "$size" /dev/zero >&3; echo; done'
     process = await asyncio.create_subprocess_exec(
         "sh", "-c", script, cwd=disk, stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -157,12 +158,12 @@ async def test_work_that_wrote_earlier_is_not_blamed_for_another_programs_writes
     assert not writer.reasons
 
 
-async def test_writes_that_took_no_space_are_forgotten(watched, disk, monkeypatch):
+async def test_writes_that_took_no_space_are_forgotten(watched, disk, clock):
     writer, check = watched
-    monkeypatch.setattr(watch, "STEP_MAX_S", 0)
     (disk / "log").unlink()  # so this disk does not count it
     await check()
     await writer.write(3)
+    clock.advance(1)
     await check()
     (disk / "foreign").write_bytes(bytes(6 * MIB))
     await check()

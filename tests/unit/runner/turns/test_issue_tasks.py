@@ -6,7 +6,6 @@ from corral.core.wire import issues
 from corral.core.wire.chats import Chat as Origin
 from corral.core.wire.issues import Assignment, IssueState, Obstacle
 from corral.core.wire.steering import STEER_ID
-from corral.runner.acp import pool
 from corral.runner.forge import lookups
 from corral.runner.forge.conversations import read_home
 from corral.runner.issues import tasks
@@ -182,12 +181,13 @@ def create_project(runner):
     return {"shop": create_repository(runner.folder / "origin", index="x")}
 
 
-async def test_tasks_at_a_question_leave_their_places_to_others(runner, describe_task, monkeypatch):
-    monkeypatch.setattr(pool, "QUESTION_SAFE_S", 0)
-    await runner.start(processes_max=1, projects=create_project(runner))
+async def test_tasks_at_a_question_leave_their_places_to_others(runner, describe_task, clock):
+    await runner.start(processes_max=1, approval_timeout_s=3600, projects=create_project(runner))
     first = await runner.run("ask execute deploy", **describe_task(1))
+    clock.advance(600)  # an ordinary conversation's question could now lose its process
     assert await runner.say("hello") == "hello"
     second = await runner.run("ask execute deploy", **describe_task(2))
+    clock.advance(600)
     assert (await runner.prepare("Do issue 3.", **describe_task(3))).reason == QUESTIONS_OPEN
     for number, question in enumerate((first, second), start=1):
         answered = await runner.answer(question, "yes", session=f"issue {number}")

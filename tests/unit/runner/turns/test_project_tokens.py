@@ -1,5 +1,6 @@
 """Conversations in a project with a token, in real sandboxes."""
 
+import asyncio
 import re
 import shutil
 import threading
@@ -50,8 +51,7 @@ def test_no_process_inherits_the_token(mock, tmp_path):
 
 
 @pytest.mark.suite("ci")
-async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monkeypatch):
-    monkeypatch.setattr(watch, "START_DELAY_MAX_S", 60)
+async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, clock):
     shop = Shop(runner)
     network = NetworkPlan(records=shop.home / "private")
     confine(shop, network=network, forges={"shop": plan_mock(mock, REMOTE)})
@@ -85,7 +85,10 @@ async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monk
     shop.run(f"""cd ~/shop; git switch -q main; git pull -q {mock.bare} {branch}
         {COMMIT} Later; git push {mock.bare}""")
     await runner.start(**settings)
-    assert MOVED in await runner.say("show prompt")
+    reply = asyncio.create_task(runner.say("show prompt"))
+    limit = await clock.wait_for_timer(watch.MergeWatch.look_now)
+    limit.cancel()  # so that the start waits for the remote, however slow that is
+    assert MOVED in await reply
     await runner.say(work)
     assert mock.read_branch(f"{branch}-2") == shop.run("git rev-parse HEAD")
 

@@ -67,9 +67,8 @@ async def test_a_terminal_continues_an_earlier_branch_and_its_commits_are_ours(m
 
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_pull_request_that_a_terminal_opens_is_followed_without_a_message(
-    runner, shop, monkeypatch, restarts
+    runner, shop, clock, restarts
 ):
-    monkeypatch.setattr(follower, "TERMINAL_INTERVAL_S", 0.05)
     await runner.say("hello", **handoff.DIRECT)
     async with handoff.lock_chat(runner) as request:
         await handoff.open_terminal(runner, request)
@@ -77,5 +76,6 @@ async def test_a_pull_request_that_a_terminal_opens_is_followed_without_a_messag
         if restarts:
             await start(runner, shop)
         handoff.run_terminal(launch, f"{WORK}; {COWBOY} pr open --title Cart")
+    assert await clock.pass_timer(follower.Follower._read_terminal_pushes) == 5
     event = json.loads((await runner.wait_for(Late)).result.pull_event)
     assert (event["kind"], event["number"]) == ("pushed", 1)

@@ -12,12 +12,13 @@ import pytest
 from corral.core.wire.chats import Chat
 from corral.core.wire.work import Action
 from corral.local.servers.wait import until_true
-from corral.runner.acp import agent_control
-from corral.runner.acp.machine import commands, endings, own_turns, waits
+from corral.runner.acp import agent_control, driver
+from corral.runner.acp.machine import own_turns
 from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.work import pending_notes
 from corral.runner.protocol.messages import CHANNEL_BUSY, Late
 from corral.runner.storage.directories import Channel
+from corral.runner.supervision import termination
 from corral.runner.vendors import codex_work
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_background_work import (
@@ -41,52 +42,59 @@ DAEMON = "sh setsid -f sh -c 'echo $$; exec sleep 600 >&-' 2>&-"
 ENDED = "Background work has ended: `job`."
 
 
-@pytest.fixture(autouse=True)
-def _hurry(monkeypatch):
-    monkeypatch.setattr(waits, "BACKGROUND_SCAN_S", 0.01)
-    monkeypatch.setattr(endings, "GATHER_MS", 0)
-    monkeypatch.setattr(commands, "SETTLE_MS", 0)
-
-
 async def start(runner, **settings):
     await runner.start(**{"command": CODEX, "late_output": True, "auto_continue": True} | settings)
 
 
-async def end(pid):
+async def pass_poll(clock):
+    """Between turns, the runner looks at background work every two seconds at the latest."""
+    await clock.wait_for_timer(driver)
+    await clock.elapse(2)
+
+
+async def end(clock, pid):
+    await pass_poll(clock)  # which has seen it last long enough to count
     os.kill(int(pid), signal.SIGKILL)
     await until_true(lambda: not is_alive(int(pid)), WAIT_S, "the command's end")
 
 
-async def read_late(runner):
-    return (await runner.wait_for(Late)).result.reply.decode()
+async def wait_for_news(runner, clock):
+    """One poll sees an end, and the next one has waited long enough for others."""
+    await pass_poll(clock)
+    await pass_poll(clock)
+    return await runner.wait_for(Late)
 
 
-async def test_the_agent_gets_an_own_turn_with_the_exit_status_for_the_works_sender(runner):
+async def read_late(runner, clock):
+    return (await wait_for_news(runner, clock)).result.reply.decode()
+
+
+async def test_the_agent_gets_an_own_turn_with_the_exit_status_for_the_works_sender(runner, clock):
     await start(runner)
     await say(runner, JOB)
     report = update(status="failed", _meta={"terminal_exit": {"exit_code": 1}})
     await say(runner, f"{SLEEP}\n{report}", b"bob")
-    late = await runner.wait_for(Late)
+    late = await wait_for_news(runner, clock)
     assert b"`job` (exit status 1). Check the result" in late.result.reply
     assert (late.sender, late.result.own_turns) == (b"ada", 1)
 
 
-async def test_items_that_end_together_share_a_turn(runner):
+async def test_items_that_end_together_share_a_turn(runner, clock):
     await start(runner)
     reply = await say(runner, f"{subagent('started')}\n{JOB}\nend\n{subagent('completed')}\nsync")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(endings, "GATHER_MS", 600_000)
-        await end(reply)
-        runner.resume_agent()
-        while len(await ask(runner, Action.LIST)) > 1:
-            pass
-    woken = await read_late(runner)
+    clock.stop()
+    await end(clock, reply)
+    runner.resume_agent()
+    while len(await ask(runner, Action.LIST)) > 1:
+        pass
+    clock.resume()
+    woken = await read_late(runner, clock)
     assert "`job`" in woken
     assert "the subagent `helper`" in woken
 
 
 @pytest.mark.parametrize("cause", ["setting", "schedule", "new", "failure", "terminal"])
-async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, monkeypatch, cause):
+async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, clock, monkeypatch, cause):
     await start(runner, auto_continue=cause != "setting")
     chat = Chat("room", unprompted=cause == "schedule").encode().encode()
     pid = await runner.say(JOB, channel=CHANNEL, chat=chat)
@@ -97,72 +105,78 @@ async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, monkeyp
         await say(runner, "!mode")
     with monkeypatch.context() as patch:
         patch.setattr(Session, "ends_in_terminal", lambda _: cause == "terminal")
-        await end(pid)
-        assert await read_late(runner) == ENDED
+        await end(clock, pid)
+        assert await read_late(runner, clock) == ENDED
     assert ENDED in await say(runner, "show prompt")
 
 
 @pytest.mark.suite("ci")
 @pytest.mark.parametrize("cause", ["stop", "late-stop", "kill", "daemon", "tracked"])
-async def test_some_endings_are_no_news(runner, monkeypatch, cause):
+async def test_some_endings_are_no_news(runner, clock, cause):
     await start(runner, command=CLAUDE if cause == "tracked" else CODEX)
     steps = {"daemon": run_call("build", DAEMON), "tracked": run_call("job", SLEEP, MOVED)}
     pid = await say(runner, steps.get(cause, JOB))
-    with monkeypatch.context() as patch:
-        patch.setattr(endings, "GATHER_MS", 600_000)
+    await pass_poll(clock)
+    clock.stop()
+    async with clock.passing_timers(termination):
         if cause == "kill":
-            patch.setattr(commands, "SETTLE_MS", 600_000)
             wait = f"while grep -qs '^State:.[^Z]' /proc/{pid}/status; do :; done"
             await say(runner, run_call(f"kill {pid}", "sync", f"sh kill {pid}; {wait}"))
         elif cause != "stop":
-            await end(pid)
+            await end(clock, pid)
         if "stop" in cause:
             assert await ask(runner, Action.STOP)
         control = await say(runner, run_call("setsid next &", DAEMON))
-    await end(control)
-    assert "has ended: `setsid next &`. Check" in await read_late(runner)
+    clock.resume()
+    await end(clock, control)
+    assert "has ended: `setsid next &`. Check" in await read_late(runner, clock)
 
 
-async def test_a_task_is_woken_a_limited_number_of_times(runner, monkeypatch):
+async def test_a_task_is_woken_a_limited_number_of_times(runner, clock, monkeypatch):
     monkeypatch.setattr(agent_control, "REPORT", JOB.replace("{", "{{").replace("}", "}}"))
     monkeypatch.setattr(own_turns, "REPORTS_MAX", 1)
     await start(runner)
-    await end(await say(runner, JOB))
-    late = await runner.wait_for(Late)
-    await end(late.result.reply)
+    await end(clock, await say(runner, JOB))
+    late = await wait_for_news(runner, clock)
+    await end(clock, late.result.reply)
+    await pass_poll(clock)
+    await pass_poll(clock)
     assert (await commit(runner, late)).result.reply.decode() == f"{ENDED} {own_turns.EXHAUSTED}"
 
 
-async def test_a_wake_asks_for_approval_delays_requests_and_can_be_stopped(runner, monkeypatch):
+async def test_a_wake_asks_for_approval_delays_requests_and_can_be_stopped(
+    runner, clock, monkeypatch
+):
     monkeypatch.setattr(agent_control, "REPORT", "run push\nawait-cancel")
     await start(runner)
-    await end(await say(runner, JOB))
-    question = (await runner.wait_for(Late)).result
+    await end(clock, await say(runner, JOB))
+    question = (await wait_for_news(runner, clock)).result
     assert (await runner.answer(question, "yes")).reply == b"Approved."
     assert (await runner.prepare("next")).reason == CHANNEL_BUSY
     assert await ask(runner, Action.STOP) == [("turn", "", "ended")]
     assert await say(runner, "next") == "next"
 
 
-async def test_a_wake_that_meets_an_outage_can_be_retried_for_its_task(runner, monkeypatch):
+async def test_a_wake_that_meets_an_outage_can_be_retried_for_its_task(runner, clock, monkeypatch):
     monkeypatch.setattr(agent_control, "REPORT", "overloaded\nerror overloaded")
     await start(runner)
     pid = await runner.say(JOB, chat=Chat(task="first").encode().encode())
     await runner.say(SLEEP, chat=Chat(task="second").encode().encode())
-    await end(pid)
-    result = (await runner.wait_for(Late)).result
+    await end(clock, pid)
+    result = (await wait_for_news(runner, clock)).result
     assert result.failure.task == "first"
     assert (result.outcome, bool(result.failure.safe_stop_ms)) == ("agent_error", True)
 
 
-async def test_an_ending_that_nobody_knows_yet_survives_a_kill(runner, monkeypatch):
-    monkeypatch.setattr(endings, "GATHER_MS", 600_000)
+async def test_an_ending_that_nobody_knows_yet_survives_a_kill(runner, clock):
     await start(runner)
-    await end(await say(runner, JOB))
+    clock.stop()
+    await end(clock, await say(runner, JOB))
     await say(runner, "hello")
     runner.channels = shutil.copytree(runner.channels, runner.folder / "after-kill")
+    clock.resume()
     await start(runner)
-    assert await read_late(runner) == ENDED
+    assert (await runner.wait_for(Late)).result.reply.decode() == ENDED
 
 
 @pytest.mark.parametrize(("state", "is_read"), [({"status": "Exited"}, False), (None, True)])
@@ -177,7 +191,9 @@ def test_codex_has_read_a_result_once_its_session_drops_the_command(tmp_path, st
 
 
 @pytest.mark.parametrize("left", [["tests"], []])
-async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_told(runner, left):
+async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_told(
+    runner, clock, left
+):
     await start(runner, command=CLAUDE, environment={"PROGRAM": "--input-format"})
     server = await start_command(runner, "job", MOVED)
     program = await say(runner, "show program")
@@ -187,8 +203,8 @@ async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_tol
         await runner.run("error 529", **name_task("tests"))
     assert await stop_task(runner, "tests") == left
     await until_true(lambda: not is_alive(program), WAIT_S, "the program's end")
-    await end(server)
-    assert await read_late(runner) == ENDED
+    await end(clock, server)
+    assert await read_late(runner, clock) == ENDED
 
 
 @pytest.mark.parametrize(
@@ -197,23 +213,25 @@ async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_tol
     ids=["ended-helper", "running-helper", "owed-report"],
 )
 async def test_only_work_or_its_report_keeps_a_terminals_turns_from_being_loaded(
-    runner, monkeypatch, steps, has_ended, is_reloaded
+    runner, clock, monkeypatch, steps, has_ended, is_reloaded
 ):
     await start(runner, command=CLAUDE)
     agent_pid = await say(runner, "sh echo $PPID")
     pid = await say(runner, steps)
     if has_ended:
-        await end(pid)
+        await end(clock, pid)
     monkeypatch.setattr(Session, "ends_in_terminal", lambda _: True)
     reply = await say(runner, "sh echo $PPID")
     assert (int(reply.split()[-1]) != int(agent_pid)) == is_reloaded
 
 
 @pytest.mark.parametrize("cause", ["terminal", "restart"])
-async def test_a_new_process_is_told_once_of_work_that_ended_before_it(runner, monkeypatch, cause):
+async def test_a_new_process_is_told_once_of_work_that_ended_before_it(
+    runner, clock, monkeypatch, cause
+):
     await start(runner, auto_continue=False)
-    await end(await say(runner, JOB))
-    assert await read_late(runner) == ENDED
+    await end(clock, await say(runner, JOB))
+    assert await read_late(runner, clock) == ENDED
     if cause == "terminal":
         monkeypatch.setattr(Session, "ends_in_terminal", lambda _: True)
     else:
@@ -223,21 +241,23 @@ async def test_a_new_process_is_told_once_of_work_that_ended_before_it(runner, m
     assert ENDED not in await say(runner, "show prompt")
 
 
-async def test_a_cleared_session_is_not_told_of_the_earlier_ones_work(runner):
+async def test_a_cleared_session_is_not_told_of_the_earlier_ones_work(runner, clock):
     await start(runner, auto_continue=False)
-    await end(await say(runner, JOB))
-    assert await read_late(runner) == ENDED
+    await end(clock, await say(runner, JOB))
+    assert await read_late(runner, clock) == ENDED
     await say(runner, "/clear")
     assert ENDED not in await say(runner, "show prompt")
 
 
-async def test_the_model_is_told_of_ended_work_although_the_disk_is_full(runner, monkeypatch):
+async def test_the_model_is_told_of_ended_work_although_the_disk_is_full(
+    runner, clock, monkeypatch
+):
     await start(runner, auto_continue=False)
     pid = await say(runner, JOB)
     with monkeypatch.context() as patch:
         patch.setattr(Channel, "write_record", Mock(side_effect=OSError(errno.ENOSPC, "full")))
-        await end(pid)
-        assert await read_late(runner) == ENDED
+        await end(clock, pid)
+        assert await read_late(runner, clock) == ENDED
     assert ENDED in await say(runner, "show prompt")
 
 
