@@ -13,6 +13,7 @@ from corral.runner.network.hosts import Host
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.network.relays import rewrite_hosts_file
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from tests.suites import sample_cases
 
 pytestmark = pytest.mark.skipif(not shutil.which("ip"), reason="needs iproute2")
 OWN = ("192.88.99.1", "192.88.99.2", "2a00::1")  # all count as public; the second is secondary
@@ -125,6 +126,7 @@ def test_twelve_dead_addresses_do_not_hide_the_other_family(run_isolated, dead, 
     assert printed.split().count(live) == 2
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("address", ["0.0.0.0", "::"])  # noqa: S104
 def test_the_agents_server_can_have_the_port_of_an_allowed_host(run_isolated, address):
     server = f"""import socket, subprocess, sys
@@ -142,7 +144,7 @@ subprocess.run(["bash", "-c", sys.argv[1]])"""
     assert printed.split() == ["own", OWN[0], OWN[1]]
 
 
-@pytest.mark.parametrize("has_netlink", [False, True])
+@pytest.mark.parametrize("has_netlink", sample_cases([False, True], every=2))
 def test_without_nftables_a_relay_keeps_the_hosts_port(run_on_machine, has_netlink):
     """Here, the proxy has no rights over the network."""
     code = f"""import socket, sys; sys.path = {sys.path}

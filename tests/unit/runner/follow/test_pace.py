@@ -16,6 +16,7 @@ from corral.runner.forge.tokens import build_routes
 from tests.harness.forge.mocks import ForgejoMock, GitHubMock, GitLabMock, Response
 from tests.harness.forge.rate_limiter import RateLimiter
 from tests.harness.forge.waves import DUE_S, INTERVAL_S, Waves
+from tests.suites import sample_cases
 from tests.unit.runner.follow.test_event_rules import NOW, list_spooled, open_store, quiet_spool
 from tests.unit.runner.forge.test_git_proxy import plan_mock
 
@@ -167,6 +168,7 @@ async def test_quiet_pull_requests_use_none_of_githubs_limit_and_no_comment_is_s
     assert b"Rename" not in stored
 
 
+@in_ci
 async def test_damaged_and_unused_responses_are_replaced_or_deleted(follow):
     following = await follow(GitHubMock, 1)
     await following.run_for(0)
@@ -193,7 +195,7 @@ async def test_a_review_on_a_new_page_is_seen_though_the_full_page_has_not_chang
     assert following.waves.is_all_told
 
 
-@pytest.mark.parametrize("status", [200, 404, 429, 503])
+@pytest.mark.parametrize("status", sample_cases([200, 404, 429, 503], every=2))
 async def test_retry_after_holds_whatever_the_status_and_across_a_restart(follow, status):
     following = await follow(GitHubMock, 1)
     forge = following.forge
@@ -209,7 +211,8 @@ async def test_retry_after_holds_whatever_the_status_and_across_a_restart(follow
     assert len(forge.requests) > 1
 
 
-@pytest.mark.parametrize("count", [1, pytest.param(5, marks=in_ci)])
+@in_ci
+@pytest.mark.parametrize("count", [1, 5])
 async def test_gitlabs_verdict_within_a_minute_of_a_comment_is_told(follow, count):
     following = await follow(GitLabMock, count)
     await following.run_for(175)
@@ -246,6 +249,7 @@ async def test_a_failure_starts_no_turn_if_reviews_cannot_be_read(follow, kind, 
     assert "it is approved" not in notice
 
 
+@in_ci
 async def test_a_review_is_told_though_plain_comments_cannot_be_read(follow):
     following = await follow(ForgejoMock, 1)
     forge = following.forge

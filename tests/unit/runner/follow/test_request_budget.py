@@ -8,6 +8,7 @@ from corral.core.clock import wall_ms
 from corral.runner.follow.request_budget import BURST_MAX, RequestBudgets
 from corral.runner.forge.api.rate_limits import RateLimit, parse_rate_limits, read_wait_s
 from tests.harness.forge.rate_limiter import RateLimiter
+from tests.suites import sample_cases
 from tests.unit.runner.follow.test_event_rules import MINUTE, NOW
 
 ROUTE = {"token": "a-token-for-tests"}
@@ -41,12 +42,13 @@ def poll_greedily(folder, clock, minutes, limiter=None):
     return total
 
 
+@pytest.mark.suite("ci")
 def test_without_a_stated_limit_polling_averages_two_requests_a_second(tmp_path, clock):
     assert 1.8 < poll_greedily(tmp_path, clock, 20) / 1200 <= 2
     assert RequestBudgets(tmp_path).read({"token": "another-token"}).level == BURST_MAX
 
 
-@pytest.mark.parametrize("start_s", [1800, 3590])
+@pytest.mark.parametrize("start_s", sample_cases([3590, 1800], every=2))
 def test_no_window_has_more_than_half_of_a_stated_limit(tmp_path, clock, start_s):
     clock.advance(start_s)
     limiter = RateLimiter(5000, 3600)

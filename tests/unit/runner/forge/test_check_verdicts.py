@@ -15,7 +15,6 @@ from tests.harness.forge.pull_commands import BRANCH, start_agent
 from tests.unit.runner.follow.test_event_rules import MINUTE, NOW, RECORD
 
 on_gitlab = pytest.mark.parametrize("forge", [GitLabMock], indirect=True)
-with_both_tokens = pytest.mark.parametrize("is_fine_grained", [False, True])
 in_ci = pytest.mark.suite("ci")
 
 NO_MINUTES = (
@@ -144,7 +143,8 @@ def test_gitea_requires_checks_by_patterns(pattern, is_met):
     )
 
 
-@with_both_tokens
+@in_ci
+@pytest.mark.parametrize("is_fine_grained", [False, True])
 def test_only_runs_that_github_counts_can_fail(agent, forge, is_fine_grained):
     forge.is_fine_grained = is_fine_grained
     forge.set_check(agent.head, "unit", "success")
@@ -177,8 +177,9 @@ def test_newest_run_counts_unless_an_older_one_has_cancelled_it(agent, forge):
     wait(agent)
 
 
+@in_ci
 @on_gitlab
-@pytest.mark.parametrize("has_head_pipeline", [True, pytest.param(False, marks=in_ci)])
+@pytest.mark.parametrize("has_head_pipeline", [True, False])
 def test_only_one_pipeline_counts_on_gitlab(agent, forge, has_head_pipeline):
     if not has_head_pipeline:  # GitLab sets it a moment later
         forge._find_head_pipeline = lambda _: None
@@ -225,12 +226,13 @@ def test_failure_is_compared_with_the_same_check_of_the_base(agent, forge, run, 
         assert follow(agent) == "turn"
 
 
+@in_ci
 @pytest.mark.parametrize(
     ("forge", "is_fine_grained", "reason", "said"),
     [
         (GitHubMock, False, NO_MINUTES, NO_MINUTES),
-        pytest.param(GitHubMock, True, NO_MINUTES, "minutes for Actions are used up", marks=in_ci),
-        pytest.param(GitLabMock, False, "ci_quota_exceeded", "ci_quota_exceeded", marks=in_ci),
+        (GitHubMock, True, NO_MINUTES, "minutes for Actions are used up"),
+        (GitLabMock, False, "ci_quota_exceeded", "ci_quota_exceeded"),
     ],
     indirect=["forge"],
     ids=["classic", "fine-grained", "gitlab"],
@@ -276,6 +278,7 @@ def test_pipeline_without_jobs_gives_its_error(agent, forge):
     assert follow(agent) == "turn"
 
 
+@in_ci
 def test_job_that_times_out_has_failed(agent, forge):
     forge.set_check(agent.head, "unit", "cancelled", "test_cart", reason="Cancelled by @ada.")
     assert "A check was cancelled: `unit`." in follow(agent)

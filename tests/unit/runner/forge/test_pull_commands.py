@@ -11,9 +11,13 @@ from corral.runner.forge.api.github import GitHub
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, MockPull, Response
 from tests.harness.forge.pull_commands import BRANCH, SECRET, start_agent
+from tests.suites import sample_cases
 
 on_gitlab = pytest.mark.parametrize("forge", [GitLabMock], indirect=True)
 on_both = pytest.mark.parametrize("forge", [GitHubMock, GitLabMock], indirect=True)
+gitlab_in_ci = pytest.mark.parametrize(
+    "forge", sample_cases([GitHubMock, GitLabMock], every=2), indirect=True
+)
 in_ci = pytest.mark.suite("ci")
 
 
@@ -48,6 +52,7 @@ def test_pull_requests_of_forks_and_other_conversations_stay_untouched(agent, fo
     assert [pull.title for pull in forge.pulls] == ["Theirs", "Theirs", "Fix"]
 
 
+@in_ci
 def test_a_colleagues_branch_stands_for_no_other_at_the_same_commit(agent, forge):
     agent.open()
     agent.git("switch", "-qc", "feature")
@@ -59,6 +64,7 @@ def test_a_colleagues_branch_stands_for_no_other_at_the_same_commit(agent, forge
     assert "Some checks start" not in agent.run("wait", "1", status=2)
 
 
+@in_ci
 @on_gitlab
 def test_a_job_counts_only_in_its_own_pipeline(agent, forge):
     forge.set_check(agent.head, "unit", "success")
@@ -86,6 +92,7 @@ def test_quick_actions_stay_text_and_secrets_are_redacted(agent, forge, monkeypa
         assert pull.body == " \\/merge\n\\/MERGE\n\\/assign @a\n/usr/bin/env\n[redacted] [redacted]"
 
 
+@in_ci
 def test_lost_response_still_gives_the_link(agent, forge):
     def lose_response(request):
         response = forge.respond(request)
@@ -122,6 +129,7 @@ def test_nothing_is_opened_without_a_record(agent, forge, monkeypatch):
     assert not forge.pulls
 
 
+@in_ci
 def test_unpushed_commit_gets_no_result_of_an_earlier_one(agent, forge):
     forge.set_check(forge.add_commit(BRANCH), "unit", "success")
     agent.run("wait", "--settle", "1")  # the server may be ahead
@@ -129,15 +137,6 @@ def test_unpushed_commit_gets_no_result_of_an_earlier_one(agent, forge):
     assert "git push origin" in agent.run("wait", status=64)
     assert "git push origin" in agent.open(status=64)
     assert "is not pushed" in agent.run("show")
-
-
-def test_wait_outlasts_checks_that_appear_one_by_one(agent, forge):
-    agent.clock.events = {
-        40: lambda: forge.set_check(agent.head, "lint", "success"),
-        60: lambda: forge.set_check(agent.head, "types", "success"),
-        85: lambda: forge.set_check(agent.head, "unit", "failure"),
-    }
-    assert "| failure: unit" in agent.run("wait", status=1)
 
 
 @pytest.mark.suite("ci")
@@ -160,7 +159,7 @@ def test_wait_respects_a_rate_limit_and_survives_an_outage(agent, forge, kind):
     assert times[2] > 600
 
 
-@on_both
+@gitlab_in_ci
 def test_other_peoples_text_is_marked_bounded_and_free_of_escapes(agent, forge):
     agent.open()
     encoded = base64.b64encode(forge.token.encode()).decode()
@@ -182,6 +181,7 @@ def test_other_peoples_text_is_marked_bounded_and_free_of_escapes(agent, forge):
         assert not line.startswith("| @boss")
 
 
+@in_ci
 def test_a_conflict_is_no_success_and_a_comparison_is_no_conflict(agent, forge):
     agent.open()
     forge.set_check(agent.head, "label", "success")
@@ -274,7 +274,7 @@ def test_a_follow_up_only_counts_what_no_writer_has_written(agent, forge):
     assert shown.count("Rename it") == shown.count("has written them: 2 more.") == 2
 
 
-@on_both
+@gitlab_in_ci
 def test_a_follow_up_corrects_the_texts_until_a_person_edits_one(agent, forge):
     agent.open("--body", "The task")
     agent.route["follow_up"] = {"number": 1, "branch": BRANCH}

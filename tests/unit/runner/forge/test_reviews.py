@@ -5,6 +5,7 @@ import pytest
 from tests.harness.forge.mocks import ForgejoMock, GitHubMock, GitLabMock, Response
 from tests.harness.forge.pull_commands import BRANCH
 from tests.harness.forge.rate_limiter import RateLimiter
+from tests.suites import sample_cases
 from tests.unit.runner.forge.test_pull_commands import agent, forge
 
 __all__ = ["agent", "forge"]
@@ -28,11 +29,17 @@ def number(agent, forge):
 
 @pytest.mark.parametrize(
     ("error", "reason"),
-    [
-        ({"type": "RATE_LIMIT", "message": "Slow down"}, "rate limit is reached"),
-        ({"type": "RATE_LIMITED", "message": "Slow down"}, "rate limit is reached"),
-        ({"message": "Something went wrong while executing your query."}, "GraphQL API has failed"),
-    ],
+    sample_cases(
+        [
+            ({"type": "RATE_LIMIT", "message": "Slow down"}, "rate limit is reached"),
+            ({"type": "RATE_LIMITED", "message": "Slow down"}, "rate limit is reached"),
+            (
+                {"message": "Something went wrong while executing your query."},
+                "GraphQL API has failed",
+            ),
+        ],
+        every=3,
+    ),
 )
 def test_a_graphql_error_shows_no_hidden_comment_or_resolved_thread(
     agent, forge, number, error, reason
@@ -48,6 +55,7 @@ def test_a_graphql_error_shows_no_hidden_comment_or_resolved_thread(
     assert "Open threads" not in shown
 
 
+@in_ci
 def test_a_used_up_graphql_limit_lasts_until_its_reset(agent, forge, number, clock):
     clock.stop(wall_ms=1_767_225_600_000 + 600_000)
     forge.add_comment(number, "eve", "Thanks")
@@ -60,12 +68,15 @@ def test_a_used_up_graphql_limit_lasts_until_its_reset(agent, forge, number, clo
 @on(GitLabMock)
 @pytest.mark.parametrize(
     ("verdicts", "is_requested", "is_approved"),
-    [
-        ([CHANGES], True, False),
-        ([CHANGES, "approved"], False, True),
-        ([CHANGES, "approved", "dismissed"], False, False),
-        (["approved", CHANGES], True, True),
-    ],
+    sample_cases(
+        [
+            ([CHANGES], True, False),
+            ([CHANGES, "approved"], False, True),
+            ([CHANGES, "approved", "dismissed"], False, False),
+            (["approved", CHANGES], True, True),
+        ],
+        every=4,
+    ),
 )
 def test_a_writer_who_is_no_assigned_reviewer_can_request_changes(
     agent, forge, number, verdicts, is_requested, is_approved
@@ -79,7 +90,9 @@ def test_a_writer_who_is_no_assigned_reviewer_can_request_changes(
 
 
 @on(GitLabMock)
-@pytest.mark.parametrize(("assigned", "is_requested"), [("2025", False), ("2027", True)])
+@pytest.mark.parametrize(
+    ("assigned", "is_requested"), sample_cases([("2025", False), ("2027", True)], every=2)
+)
 def test_a_new_review_request_resets_a_verdict_but_a_first_assignment_does_not(
     agent, forge, number, assigned, is_requested
 ):
@@ -90,6 +103,7 @@ def test_a_new_review_request_resets_a_verdict_but_a_first_assignment_does_not(
     assert ("A writer has requested changes." in agent.run("show", str(number))) == is_requested
 
 
+@in_ci
 @on(ForgejoMock)
 def test_forgejo_gives_the_log_of_the_job_that_has_failed(agent, forge, number):
     forge.set_check(agent.head, "lint", "success", "all clean")
@@ -115,8 +129,8 @@ def test_forgejo_gives_the_log_of_the_job_that_has_failed(agent, forge, number):
 @pytest.mark.parametrize(
     ("forge", "path_end", "hidden"),
     [
-        (ForgejoMock, "/jobs", {"log"}),
-        (ForgejoMock, "/statuses", {"check", "log"}),
+        pytest.param(ForgejoMock, "/jobs", {"log"}, marks=in_ci),
+        pytest.param(ForgejoMock, "/statuses", {"check", "log"}, marks=in_ci),
         (ForgejoMock, "/issues/1/comments", {"comment"}),
         pytest.param(ForgejoMock, "/reviews", {"review"}, marks=in_ci),
         pytest.param(GitHubMock, "/issues/1/comments", {"comment"}, marks=in_ci),

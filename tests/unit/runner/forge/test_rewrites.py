@@ -98,6 +98,7 @@ async def test_a_push_that_drops_a_colleagues_commit_is_refused(team, push):
     assert team.mock.read_branch(f"{BRANCH}-b") is None
 
 
+@ci
 async def test_our_own_commits_are_rewritten_and_deleted_without_a_download(team):
     team.mock.requests.clear()
     team.proxy.route["search_path"] = "/nonexistent"

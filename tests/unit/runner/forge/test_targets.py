@@ -46,9 +46,8 @@ def merge_base(forge, base):
     forge.end_pull(1, "merged")
 
 
-@pytest.mark.parametrize(
-    "base", ["develop", pytest.param("corral/next", marks=pytest.mark.suite("ci"))]
-)
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("base", ["develop", "corral/next"])
 def test_a_released_branch_stays_the_base_and_the_model_is_told_once(agent, forge, base):
     merge_base(forge, base)
     agent.route.update(base=base, is_base_derived=True)

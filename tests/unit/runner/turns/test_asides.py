@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.runs.acp_run import NO_REPLY
 from tests.unit.runner.turns.conftest import STUB
@@ -40,6 +42,7 @@ async def test_a_warning_follows_the_answer_and_never_passes_for_one(runner):
     assert (failed.outcome, failed.heard.decode()) == ("agent_error", SHOWN)
 
 
+@pytest.mark.suite("ci")
 async def test_answers_show_a_warning_once_in_a_conversation(runner):
     await runner.start(command=CLAUDE)
     steps = f"{WARNING}\nParis"

@@ -7,6 +7,7 @@ import pytest
 from corral.core.wire.decisions import FORM_SUFFIX
 from corral.runner.protocol.messages import Finished, Go, Kill, Prepared, Refused
 from corral.runner.runs import acp_run
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import WAIT_S
 
 
@@ -15,7 +16,7 @@ def no_delay(clock):
     clock.skip_waits(acp_run, 10)
 
 
-@pytest.mark.parametrize("late_output", [False, True])
+@pytest.mark.parametrize("late_output", sample_cases([False, True], every=2))
 async def test_each_question_follows_the_reply_so_far_and_nothing_is_repeated(runner, late_output):
     await runner.start(late_output=late_output)
     first = await runner.run("Built.\nasync Where?\nasync When?\nTested.")

@@ -18,6 +18,7 @@ from corral.runner.protocol.messages import Finished, Go, Late
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.supervision import termination
 from corral.runner.vendors import claude, claude_work, codex
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.conftest import STUB
 from tests.unit.runner.turns.test_stops import WORK, is_alive, stop
@@ -68,20 +69,23 @@ async def ask(runner, action, sender=b"ada", conversation="chat", **fields):
 
 @pytest.mark.parametrize(
     ("command", "steps", "heading"),
-    [
-        (CLAUDE, run_call("job"), "Finished"),
-        (CLAUDE, run_call("job", SLEEP), "Started, result unknown"),
-        (CLAUDE, run_call("job", MOVED), "Started, result unknown"),
-        (
-            CLAUDE,
-            run_call("job", MOVED)
-            + "\n"
-            + sdk_message(subtype="task_notification", task_id="b", status="completed"),
-            "Finished",
-        ),
-        (CODEX, subagent("started"), "Started, result unknown"),
-        (CODEX, f"{subagent('started')}\n{subagent('completed')}", "Finished"),
-    ],
+    sample_cases(
+        [
+            (CLAUDE, run_call("job"), "Finished"),
+            (CLAUDE, run_call("job", SLEEP), "Started, result unknown"),
+            (CLAUDE, run_call("job", MOVED), "Started, result unknown"),
+            (
+                CLAUDE,
+                run_call("job", MOVED)
+                + "\n"
+                + sdk_message(subtype="task_notification", task_id="b", status="completed"),
+                "Finished",
+            ),
+            (CODEX, subagent("started"), "Started, result unknown"),
+            (CODEX, f"{subagent('started')}\n{subagent('completed')}", "Finished"),
+        ],
+        every=4,
+    ),
     ids=["plain", "outlived", "moved", "reported", "subagent", "subagent-ended"],
 )
 async def test_a_call_is_finished_only_once_its_work_has_ended(runner, command, steps, heading):
@@ -163,6 +167,7 @@ async def test_the_death_of_the_program_is_the_death_of_the_agent(runner, monkey
     assert "the subagent `helper`" in await say(runner, "show prompt")
 
 
+@pytest.mark.suite("ci")
 async def test_an_error_in_a_turn_of_its_own_is_a_failure_and_no_report(runner):
     await runner.start(command=CLAUDE, late_output=True, auto_continue=True)
     error = "You've hit your limit"
@@ -173,6 +178,7 @@ async def test_an_error_in_a_turn_of_its_own_is_a_failure_and_no_report(runner):
     assert notice.failure.safe_stop_ms
 
 
+@pytest.mark.suite("ci")
 async def test_such_an_error_during_a_prompt_follows_the_reply(runner):
     await runner.start(command=CLAUDE, late_output=True)
     origin = {"kind": "task-notification"}
@@ -196,6 +202,7 @@ async def test_turns_that_post_nothing_still_reach_the_producer(runner, clock):
     assert (silence.reply, silence.own_turns) == (QUIET_REPLY.encode(), 2)
 
 
+@pytest.mark.suite("ci")
 async def test_a_failed_request_gets_no_second_notice_for_a_turn_that_did_nothing(runner):
     """Claude starts such a turn if a command has ended while its model was unavailable."""
     await runner.start(command=CLAUDE, late_output=True)
@@ -223,6 +230,7 @@ async def test_work_that_the_agent_has_stopped_is_no_obstacle(runner, server, is
     assert (b"Stopped by the agent: `serve`" in result.work) == (not obstacle)
 
 
+@pytest.mark.suite("ci")
 async def test_a_stopped_command_is_seen_to_exit_without_a_further_call(runner):
     file = runner.folder / "pid"
     await runner.start(command=CLAUDE, auto_continue=True)
@@ -234,7 +242,7 @@ async def test_a_stopped_command_is_seen_to_exit_without_a_further_call(runner):
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-@pytest.mark.parametrize("cause", ["turn", "helper"])
+@pytest.mark.parametrize("cause", sample_cases(["turn", "helper"], every=2))
 async def test_a_restart_reports_no_work_that_never_was(runner, cause, is_killed):
     """Claude's `idle` follows its response, and it runs programs of its own, such as git."""
     idle = sdk_message(subtype="session_state_changed", state="idle")

@@ -11,14 +11,21 @@ from corral.core.wire.chats import Chat
 from corral.local.servers.wait import until_true
 from corral.runner.acp.session import forks
 from corral.runner.acp.work import work_log
+from corral.runner.acp.work.interruptions import Interruptions
+from corral.runner.acp.work.shutdowns import CommandHistory
 from corral.runner.protocol.messages import Go, Query, RunState
+from corral.runner.replies.redaction import Secrets
 from corral.runner.storage.directories import Channel
 from corral.runner.supervision import reboots
+from corral.runner.supervision.reboots import Shutdown
+from corral.runner.vendors.registry import find_vendor
 from tests.harness.agents.lab import write_script
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.conftest import STUB
+from tests.unit.runner.turns.updates import list_updates
 
 CLAUDE = [*STUB, "claude-agent-acp", "0.117.1"]
+CI = pytest.mark.suite("ci")
 CRASH = "sh kill -9 $PPID"
 START = "update " + json.dumps({"sessionUpdate": "tool_call", "toolCallId": "open", "kind": "read"})
 
@@ -35,18 +42,75 @@ WRITTEN = write_call(rawInput={"file_path": "a", "content": ""})
 
 
 @pytest.mark.parametrize(
+    ("steps", "while_stopping", "obstacle"),
+    [
+        ("tool edit a", "", None),
+        ("fail execute a\nthinking", "", None),
+        (f"tool edit a\n{START}", "", "open_call"),
+        ("fail execute a", "", "open_call"),
+        (START.replace("read", "execute"), "", "command"),
+        ("thinking", "", None),
+        ("tool read a", "", None),
+        (DRAFT, "", None),
+        (f"{DRAFT}\n{WRITTEN}", "", "open_call"),
+        (f"{START}\n{DRAFT}", "", "open_call"),
+        ("tool edit a", START, "no_proof"),
+        (DRAFT, WRITTEN, "open_call"),
+    ],
+)
+async def test_a_prompt_may_be_continued_only_if_each_call_has_ended(
+    tmp_path, blockbuster, steps, while_stopping, obstacle
+):
+    blockbuster.deactivate()
+    claude = find_vendor(*CLAUDE[-2:])
+    store = work_log.WorkStore(tmp_path / "work")
+    work = work_log.WorkLog(Secrets({}), tmp_path)
+    work.assign(store, "turn")
+    work.begin_prompt(Interruptions(Channel(tmp_path, "session")), may_continue=True)
+    for update in list_updates(steps):
+        work.update(update, lacks_input=claude.lacks_input(update))
+    for update in list_updates(while_stopping):
+        work.observe(update, lacks_input=claude.lacks_input(update))
+    work.commit()
+    assert work.find_obstacle() == obstacle
+    mark = store.read_mark("turn")
+    assert (bool(mark.safe_stop_ms), mark.obstacle) == (obstacle is None, obstacle or "")
+
+
+@pytest.mark.parametrize(
+    ("shutdown", "command", "user", "age_s", "obstacle"),
+    [
+        (Shutdown.UNPLANNED, "make", "plain", 0, "shutdown"),
+        (Shutdown.RESTART, "reboot", "admin", 0, None),
+        (Shutdown.REBOOT, "make", "plain", 0, None),
+        (Shutdown.REBOOT, "make; shutdown -r +5", "plain", 86_400, "reboot"),
+        (Shutdown.REBOOT, "nixos-rebuild switch", "plain", 0, None),
+        (Shutdown.REBOOT, "./upgrade", "admin", 29, "reboot"),
+        (Shutdown.REBOOT, "./upgrade", "admin", 31, None),
+        (Shutdown.REBOOT, "./upgrade", "sandboxed admin", 0, None),
+        (Shutdown.SWITCH, "make", "plain", 0, None),
+        (Shutdown.SWITCH, "systemctl start nixos-upgrade", "plain", 86_400, "shutdown"),
+        (Shutdown.SWITCH, "./upgrade", "admin", 3599, "shutdown"),
+        (Shutdown.SWITCH, "./upgrade", "admin", 3601, None),
+    ],
+)
+def test_a_shutdown_forbids_a_retry_if_it_is_unplanned_or_may_be_the_agents_doing(
+    clock, monkeypatch, shutdown, command, user, age_s, obstacle
+):
+    monkeypatch.setattr(reboots, "is_administrator", lambda: "admin" in user)
+    clock.stop()
+    history = CommandHistory()
+    history.add(command)
+    clock.advance(age_s)
+    assert history.find_obstacle(shutdown, is_sandboxed="sandboxed" in user) == obstacle
+
+
+@pytest.mark.parametrize(
     ("steps", "settings", "obstacle"),
     [
         ("tool edit a", {}, None),
-        ("fail execute a\nthinking", {}, None),
-        (f"tool edit a\n{START}", {}, "open_call"),
-        ("fail execute a", {}, "open_call"),
-        (START.replace("read", "execute"), {}, "command"),
-        ("thinking", {}, None),
-        ("tool read a", {}, None),
         (DRAFT, {}, None),
         (f"{DRAFT}\n{WRITTEN}", {}, "open_call"),
-        (f"{START}\n{DRAFT}", {}, "open_call"),
         ("tool edit a", {"auto_continue": False}, ""),
         ("tool edit a", {"command": [*STUB, "claude-agent-acp", "0.49.0"]}, "no_proof"),
     ],
@@ -109,12 +173,12 @@ async def test_the_next_runner_trusts_only_a_mark_of_this_boot(runner):
     ("is_restart", "before", "meanwhile", "obstacle"),
     [
         (True, "tool edit a", "", ""),
-        (False, "tool edit a", "", "shutdown"),
         (True, START, "", "open_call"),
         (True, "tool edit a", START, "no_proof"),
-        (True, DRAFT, WRITTEN, "open_call"),
+        pytest.param(True, DRAFT, WRITTEN, "open_call", marks=CI),
+        pytest.param(False, "tool edit a", "", "shutdown", marks=CI),
     ],
-    ids=["restart", "stop", "in-call", "call-begins", "draft-ends"],
+    ids=["restart", "in-call", "call-begins", "draft-ends", "stop"],
 )
 async def test_a_shutdown_is_a_safe_stop_only_in_a_restart_between_calls(
     runner, is_restart, before, meanwhile, obstacle
@@ -139,9 +203,9 @@ async def test_a_shutdown_is_a_safe_stop_only_in_a_restart_between_calls(
     [
         ("stopping", "tool execute make", False, ""),
         ("running", "tool execute make", False, "shutdown"),
-        ("stopping", START, False, "open_call"),
+        pytest.param("stopping", START, False, "open_call", marks=CI),
         ("stopping", f"tool execute {'make; ' * 99}echo shutdown -r +5", False, "reboot"),
-        ("stopping", "tool execute ./upgrade", True, "reboot"),
+        pytest.param("stopping", "tool execute ./upgrade", True, "reboot", marks=CI),
     ],
     ids=["reboot", "service-only", "in-call", "named", "script"],
 )
@@ -174,17 +238,13 @@ async def test_an_orderly_reboot_is_a_safe_stop_unless_the_agent_may_have_caused
 
 
 @pytest.mark.parametrize(
-    ("command", "is_admin", "obstacle"),
-    [
-        ("make", False, ""),
-        ("systemctl start --no-block nixos-upgrade", False, "shutdown"),
-        ("./upgrade", True, "shutdown"),
-    ],
+    ("command", "obstacle"),
+    [pytest.param("make", "", marks=CI), ("systemctl start --no-block nixos-upgrade", "shutdown")],
 )
 async def test_a_switch_is_a_safe_stop_unless_the_agent_may_have_caused_it(
-    runner, monkeypatch, command, is_admin, obstacle
+    runner, monkeypatch, command, obstacle
 ):
-    monkeypatch.setattr(reboots, "is_administrator", lambda: is_admin)
+    monkeypatch.setattr(reboots, "is_administrator", lambda: False)
     ready = runner.folder / "ready"
     await runner.start(command=CLAUDE, auto_continue=True)
     prepared = await runner.prepare(f"tool execute {command}\nsync\ntouch {ready}\nawait-cancel")
@@ -199,6 +259,7 @@ async def test_a_switch_is_a_safe_stop_unless_the_agent_may_have_caused_it(
     assert (bool(failure.safe_stop_ms), failure.obstacle) == (not obstacle, obstacle)
 
 
+@CI
 async def test_an_error_reports_progress_and_a_reset_although_a_command_runs(runner):
     await runner.start(auto_continue=True)
     reset = datetime.now(UTC).replace(second=0, microsecond=0) + timedelta(hours=1)
@@ -218,6 +279,7 @@ async def test_an_error_reports_progress_and_a_reset_although_a_command_runs(run
     assert limit.failure.safe_stop_ms
 
 
+@CI
 async def test_the_text_so_far_has_only_the_agents_words(runner):
     await runner.start(mcp_servers={"docs": {"url": "http://127.0.0.1:1"}})
     for steps, text in (("overloaded", b""), ("Half done.", b"Half done.")):
@@ -251,6 +313,7 @@ async def test_a_continuation_does_not_run_after_a_terminal_or_when_it_is_late(r
     assert "opened in a terminal" in await send(60_000)
 
 
+@CI
 async def test_an_automatic_retry_brings_the_notes_that_its_short_notice_left_out(runner):
     chat = Chat("room", start_by_ms=wall_ms() + 60_000).encode().encode()
     await runner.start(auto_continue=True, mcp_servers={"docs": {"url": "http://127.0.0.1:1"}})

@@ -2,12 +2,13 @@
 
 import pytest
 
+from tests.suites import sample_cases
 from tests.unit.runner.turns.test_diff import diff, run_script, shop, start
 
 __all__ = ["shop"]
 
 
-@pytest.mark.parametrize("stray", [".git", ".git/hooks"])
+@pytest.mark.parametrize("stray", sample_cases([".git", ".git/hooks"], every=2))
 async def test_a_git_folder_without_head_above_is_no_repository(runner, shop, tmp_path, stray):
     run_script(f"mkdir -p outer/{stray}; git clone -q {shop} outer/work/inner", tmp_path)
     await start(runner, tmp_path / "outer/work")

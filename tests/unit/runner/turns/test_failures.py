@@ -58,6 +58,7 @@ async def test_the_providers_code_counts_although_the_error_lacks_it(runner):
     assert not result.failure.safe_stop_ms
 
 
+@pytest.mark.suite("ci")
 async def test_a_failure_that_is_reported_again_after_the_response_has_one_notice(runner):
     await runner.start(command=CLAUDE, late_output=True)
     again, timed = (

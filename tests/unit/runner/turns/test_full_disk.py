@@ -15,6 +15,7 @@ from corral.runner.disk import space, watch, writers
 from corral.runner.disk.space import MIB
 from corral.runner.protocol.messages import Finished, Late
 from corral.runner.supervision import processes
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import WAIT_S, shell
 from tests.unit.runner.turns.test_background_work import CLAUDE, SLEEP
 from tests.unit.runner.turns.test_stops import is_alive, start_work
@@ -42,7 +43,7 @@ def disk(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     "command",
-    [LOG, FILES, pytest.param(EMPTY_FILES, marks=pytest.mark.suite("ci"))],
+    sample_cases([LOG, FILES, EMPTY_FILES], every=3),
     ids=["log", "files", "empty files"],
 )
 async def test_only_the_request_that_fills_the_disk_is_stopped(runner, disk, command):

@@ -176,6 +176,7 @@ async def test_a_subfolders_session_runs_in_the_agents_folder_unless_it_is_hidde
         await offer(runner, "shop/src/keys")
 
 
+@pytest.mark.suite("ci")
 async def test_a_chat_says_so_if_a_terminals_branch_may_have_replaced_its_turns(runner):
     await start(runner)
     await runner.say("hello")

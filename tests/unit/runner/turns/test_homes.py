@@ -22,6 +22,7 @@ from corral.runner.protocol.names import session_id
 from corral.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 from corral.runner.storage.directories import Channel
 from tests.harness.agents.lab import write, write_script
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import WAIT_S, prepare_request
 from tests.unit.runner.turns.test_clones import COMMIT, run_script
 
@@ -109,7 +110,7 @@ async def test_a_chat_leaves_its_home_when_somebody_joins(runner, sandbox, tmp_p
     assert "moved to another home" in reply
 
 
-@pytest.mark.parametrize("has_moved", [False, True])
+@pytest.mark.parametrize("has_moved", sample_cases([False, True], every=2))
 async def test_a_waiting_retry_ends_when_its_chat_moves(runner, sandbox, has_moved):
     await runner.start(auto_continue=True)
     await runner.run("error 529", **message("bob"))
@@ -122,7 +123,7 @@ async def test_a_waiting_retry_ends_when_its_chat_moves(runner, sandbox, has_mov
     assert reply.startswith("I did not continue your request, because this conversation has moved")
 
 
-@pytest.mark.parametrize("is_retry", [False, True])
+@pytest.mark.parametrize("is_retry", sample_cases([True, False], every=2))
 async def test_the_note_of_a_move_survives_a_kill(runner, sandbox, tmp_path, is_retry):
     await runner.start(auto_continue=True)
     await runner.run("error 529", **message("bob"))
@@ -153,7 +154,9 @@ async def test_notes_survive_a_kill_until_their_reply_is_committed(runner, sandb
     assert "moved to another home" in await runner.say("push", **message("bob", "eve"))
 
 
-@pytest.mark.parametrize("origin", ["earlier", "."])  # the second is the user's own home
+@pytest.mark.parametrize(
+    "origin", sample_cases(["earlier", "."], every=2)
+)  # the second is the user's own home
 async def test_a_conversation_takes_along_only_its_session(origin, runner, sandbox, tmp_path):
     for name in ("projects/a/aaaaaaaa.jsonl", "projects/a/bbbbbbbb.jsonl", "settings.json"):
         write(tmp_path / origin / ".claude" / name, "{}")

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import subprocess
 from dataclasses import replace
 
 import pytest
@@ -14,7 +15,6 @@ from corral.runner.planning.git_servers import find_server
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write, write_script
 from tests.harness.forge.mocks import GitHubMock
-from tests.suites import sample_cases
 from tests.unit.runner.runner_host import AGENT
 from tests.unit.runner.turns.conftest import STUB
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, Shop
@@ -108,7 +108,22 @@ async def test_an_earlier_clone_is_pushed_with_a_token_from_a_file(runner, turn_
         assert await runner.say(f"sh {search}") == f"shown\n\n{NO_PUSH}"
 
 
-@pytest.mark.parametrize("variable", sample_cases(["GIT_CONFIG_GLOBAL", ""], every=2))
+def list_git_settings(variables):
+    return subprocess.check_output(["git", "config", "--list"], env=variables, cwd="/", text=True)
+
+
+async def test_git_outside_the_sandbox_reads_no_settings_in_the_old_home(runner, turn_on, tmp_path):
+    write(tmp_path / ".gitconfig", "[planted]\nby = chat")
+    plans = turn_on()
+    await runner.start()
+    for names_file in ({}, {"GIT_CONFIG_GLOBAL": str(tmp_path / ".gitconfig")}):
+        given = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), **names_file}
+        assert "planted" in list_git_settings(given)
+        assert "planted" not in list_git_settings(Sandbox(plans[0]).adapt_for_outside(given))
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("variable", ["GIT_CONFIG_GLOBAL", ""])
 async def test_git_settings_in_the_old_home_get_neither_the_token_nor_a_process(
     runner, turn_on, tmp_path, monkeypatch, variable
 ):

@@ -9,6 +9,7 @@ from corral.local.servers.wait import until_true
 from corral.runner.acp.work import interruptions
 from corral.runner.protocol.messages import Finished, Forget, Go, Kill
 from corral.runner.storage.directories import Channel
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import AGENT, WAIT_S
 
 DIE = "sh kill -9 $PPID"
@@ -39,7 +40,7 @@ async def test_the_list_waits_for_a_prompt_that_finishes(runner):
     assert NOTE not in await runner.say("show prompt")
 
 
-@pytest.mark.parametrize("end", ["restart", "cancel", "no"])
+@pytest.mark.parametrize("end", sample_cases(["restart", "cancel", "no"], every=3))
 async def test_an_open_question_was_never_approved(runner, end):
     await runner.start()
     question = await runner.run("run deploy")

@@ -100,12 +100,14 @@ async def test_a_port_of_the_machine_needs_its_entry(runner, isolate, server, is
     assert await runner.say("next") == "next"
 
 
+@pytest.mark.suite("ci")
 async def test_a_relayed_port_has_each_address_of_localhost(runner, isolate, server):
     await isolate({"hosts": (f"0.0.0.0:{server.port}",)})  # as model servers print it
     for address in ("0", "::1" if socket.has_dualstack_ipv6() else "localhost"):
         assert "200 OK" in await runner.say(f"sh TO={address} bash send {server.port} 'GET /'")
 
 
+@pytest.mark.suite("ci")
 async def test_a_host_that_is_refused_despite_a_yes_is_explained(runner, isolate, monkeypatch):
     logs = [[Host("docs.test"), Host("lan.test"), Host("other.test")], [Host("lan.test")]]
     await isolate()
@@ -211,6 +213,7 @@ async def test_the_proxy_passes_on_the_wait_that_an_agent_omits(runner, isolate,
     assert not (await runner.run("error status 429")).failure.resets_at_ms
 
 
+@pytest.mark.suite("ci")
 async def test_the_latest_status_at_the_proxy_counts_before_the_text(runner, isolate, server):
     url = f"http://127.0.0.1:{server.port}/v1"
     await isolate(environment={"OPENAI_API_KEY": KEY, "OPENAI_BASE_URL": url}, auto_continue=True)

@@ -115,6 +115,7 @@ async def test_a_vendor_folder_is_left_out_only_if_a_package_manager_filled_it(s
     assert shop.list_archived() == results
 
 
+@ci
 async def test_restoring_overwrites_nothing_and_follows_no_link(shop, runner):
     clone = await shop.leave_result("night")
     for name in ("out/linked/file", "out/file/below", "out/dangling", "out/free"):
@@ -134,20 +135,58 @@ async def test_restoring_overwrites_nothing_and_follows_no_link(shop, runner):
     assert RESULT in shop.list_archived()
 
 
-async def test_a_clone_stays_if_its_files_cannot_be_stored(shop, runner, monkeypatch):
-    def fail(*_):
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+@pytest.mark.parametrize(
+    ("name", "is_restored"),
+    [
+        ("free", True),
+        ("file", False),
+        ("file/below", False),
+        ("linked/file", False),
+        ("dangling", False),
+        (".git/config", False),
+    ],
+)
+async def test_a_file_is_unpacked_only_into_a_free_place(tmp_path, blockbuster, name, is_restored):
+    blockbuster.deactivate()
+    old, new, outside = (tmp_path / folder for folder in ("old", "new", "outside"))
+    write(old / name, "kept")
+    write(new / "file", "committed")
+    outside.mkdir()
+    (new / "linked").symlink_to(outside)
+    (new / "dangling").symlink_to(outside / "new")
+    await archives.pack_files(old, [name], tmp_path / "kept.tar")
+    unpacked = await archives.unpack_files(tmp_path / "kept.tar", new, [])
+    assert (unpacked.names, list(unpacked.left_out)) == (
+        ([name], []) if is_restored else ([], [name])
+    )
+    assert (new / "file").read_text() == "committed"
+    assert not list(outside.iterdir())
 
+
+def fail_for_space(*_):
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+async def test_a_clone_stays_if_its_files_cannot_be_stored(shop, runner, monkeypatch):
     clone = await shop.leave_result("night")
     with monkeypatch.context() as patch:
-        patch.setattr(archives, "_add_file", fail)
+        patch.setattr(archives, "_add_file", fail_for_space)
         assert "could not be stored" in (await runner.run("hello", session="other")).detail
     assert (clone / RESULT).exists()
     assert not list(shop.kept.iterdir())
 
+
+@ci
+async def test_files_survive_a_full_disk_when_they_are_stored_and_restored(
+    shop, runner, monkeypatch
+):
+    await shop.leave_result("night")
+    with monkeypatch.context() as patch:
+        patch.setattr(archives, "_add_file", fail_for_space)
+        await runner.run("hello", session="other")
     await shop.enter("other")
     with monkeypatch.context() as patch:
-        patch.setattr(archives, "_create_file", fail)
+        patch.setattr(archives, "_create_file", fail_for_space)
         assert (await runner.run("hello", session="night")).outcome == "start_failed"
     assert not list(runner.channels.glob("checkouts-*/*/.temporary-*"))
     assert (await shop.enter("night") / RESULT).read_text() == "42"

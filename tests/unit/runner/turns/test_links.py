@@ -80,6 +80,7 @@ async def test_a_question_and_a_reply_show_paths_and_sources_once(runner):
     assert (await runner.answer(question, "yes")).reply == b"`b.py:3`"
 
 
+@pytest.mark.suite("ci")
 async def test_a_plan_that_is_also_a_message_is_shown_once(runner):
     await runner.start()
     plan = f"Edit [a.py]({await runner.say('show cwd')}/a.py:2)."

@@ -158,9 +158,7 @@ async def test_a_clone_with_other_work_stays_as_it_is(shop, script, reason):
     assert shop.run(STATE) == before
 
 
-@pytest.mark.parametrize(
-    "script", [OTHER, pytest.param("git cherry-pick FETCH_HEAD~", marks=QUICK)]
-)
+@pytest.mark.parametrize("script", [OTHER, pytest.param("git cherry-pick FETCH_HEAD~", marks=CI)])
 async def test_work_that_was_deleted_without_a_merge_counts_as_unpushed(shop, script):
     await push_work(shop)
     shop.run("echo '* merge=ours' >.git/info/attributes; git config merge.ours.driver true")
@@ -183,7 +181,7 @@ async def test_work_that_was_deleted_without_a_merge_counts_as_unpushed(shop, sc
         f"{COMMIT} Empty; {PUSH}",
         f"{WORK}; {PUSH}",
         f"git pull -q origin main; {WORK}; {PUSH}:main",
-        pytest.param(f"{PUSH}; mv ~/remote ~/away", marks=QUICK),
+        pytest.param(f"{PUSH}; mv ~/remote ~/away", marks=CI),
     ],
 )
 async def test_nothing_happens_without_a_merge_or_a_deletion(shop, work):
@@ -427,7 +425,7 @@ async def test_a_checkout_that_fails_halfway_is_undone(shop):
     assert shop.run(STATE) == before
 
 
-@QUICK
+@CI
 async def test_other_content_in_the_same_files_is_no_merge(shop):
     await push_work(shop, work=f"echo work | tee file >new; git add .; {COMMIT} Work; {PUSH}")
     review(shop, f"echo work >file; echo rival >new; git add .; {COMMIT} Rival")

@@ -6,6 +6,7 @@ from corral.core.wire import chats
 from corral.runner.acp.output import late_output
 from corral.runner.vendors.modes import is_as_strict
 from corral.runner.vendors.registry import find_vendor
+from tests.suites import sample_cases
 from tests.unit.runner.turns.conftest import STUB
 
 FALLBACK = "The mode auto is not available"
@@ -48,7 +49,7 @@ async def test_a_choice_ends_with_the_operators_permission(runner):
     assert await read_mode(runner) == "plan"
 
 
-@pytest.mark.parametrize("mode", ["acceptEdits", "yolo"])
+@pytest.mark.parametrize("mode", sample_cases(["acceptEdits", "yolo"], every=2))
 async def test_a_plan_offers_each_permitted_mode_and_no_other(runner, mode):
     await runner.start(modes=["plan", mode])
     await runner.say("!mode plan")
@@ -67,7 +68,9 @@ async def test_another_person_cannot_leave_the_mode_or_approve_a_plan(locked):
     assert locked.decisions == ["reject_once"]
 
 
-@pytest.mark.parametrize("detour", ["/clear", "!project shop", "enter default", "!mode plan"])
+@pytest.mark.parametrize(
+    "detour", sample_cases(["/clear", "!project shop", "enter default", "!mode plan"], every=2)
+)
 async def test_another_person_cannot_get_around_the_lock(locked, detour):
     await locked.say(detour, sender=b"bob")
     assert await read_mode(locked, sender=b"bob") == "plan"
@@ -117,6 +120,7 @@ async def test_a_fallback_is_reported_once_and_ends_with_its_model(runner, lacki
     assert (await runner.say("!model large\nshow mode")).endswith("auto")
 
 
+@pytest.mark.suite("ci")
 async def test_a_senders_automatic_mode_outlasts_a_fallback(runner):
     await start_claude(runner, modes=["auto", "acceptEdits"])
     reply = await runner.say("!model small\n!mode auto\nshow mode")
@@ -133,7 +137,7 @@ async def test_a_lock_holds_when_the_automatic_mode_is_available_again(runner):
     assert (await runner.say("!model large\nshow mode", sender=b"bob")).endswith("acceptEdits")
 
 
-@pytest.mark.parametrize("settings", [{"mode": "auto"}, {"modes": ["auto"]}])
+@pytest.mark.parametrize("settings", sample_cases([{"mode": "auto"}, {"modes": ["auto"]}], every=2))
 async def test_a_loaded_session_leaves_a_mode_that_the_operator_has_removed(runner, settings):
     await start_claude(runner, **settings)
     assert (await runner.say("!mode auto\nshow mode")).endswith("auto")
@@ -141,6 +145,7 @@ async def test_a_loaded_session_leaves_a_mode_that_the_operator_has_removed(runn
     assert await read_mode(runner) == "default"
 
 
+@pytest.mark.suite("ci")
 async def test_a_plan_that_is_approved_with_yes_stays_approved(runner):
     await start_claude(runner, mode="auto")
     await runner.say("!mode plan")

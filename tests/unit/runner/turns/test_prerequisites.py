@@ -6,6 +6,7 @@ import pytest
 
 from corral.core.system import mounts
 from corral.runner.protocol.report import FILE_NAME, read_report
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import shell
 
 
@@ -36,7 +37,7 @@ async def test_a_mount_point_is_missing_until_its_disk_arrives(runner, tmp_path,
     assert await runner.say("hello") == "hello"
 
 
-@pytest.mark.parametrize("missing", ["folder", "project shop"])
+@pytest.mark.parametrize("missing", sample_cases(["folder", "project shop"], every=2))
 async def test_a_warm_agent_does_not_follow_its_renamed_folder(runner, tmp_path, missing):
     folder = tmp_path / "shop"
     folder.mkdir()
@@ -70,6 +71,7 @@ async def test_an_agent_gets_the_current_secret_file_or_does_not_run(runner, tmp
         file.unlink()
 
 
+@pytest.mark.suite("ci")
 async def test_an_mcp_server_returns_with_its_secret(runner, tmp_path):
     file = tmp_path / "token"
     await runner.start(mcp_servers={"shop": {"command": "cat", "env_files": {"KEY": str(file)}}})

@@ -106,6 +106,20 @@ async def test_the_owner_keeps_the_local_branches(shop):
 
 
 @QUICK
+@pytest.mark.parametrize("person", ["ada", "bob"])
+async def test_only_the_owners_sandbox_shows_an_original_in_a_system_folder(shop, person):
+    """A chat that has not chosen the project needs no clone."""
+    original = shop.home / "opt/shop"
+    write(original / "file", "private")
+    shop.run(f"git init -q {original}; git -C {original} remote add origin ~/remote")
+    (shop.home / "shop").symlink_to(original)
+    projects = {"shop": {"path": str(shop.home / "shop")}}
+    await shop.runner.start(projects=projects)
+    reply = await shop.runner.say(f"sh echo has $(ls -A {original})", **message(person))
+    assert reply == ("has .git file" if person == "ada" else "has")
+
+
+@CI
 async def test_a_guest_cannot_read_an_original_in_a_system_folder(shop):
     script = """mkdir opt; git clone -q remote opt/shop; ln -s opt/shop shop
         echo export COLOUR=teal >shop/env.sh"""

@@ -7,6 +7,7 @@ import pytest
 from corral.runner.network.plan import ForgePlan
 from corral.runner.projects.manifests import read_manifest
 from corral.runner.protocol.forge_route import Upstream
+from tests.suites import sample_cases
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
 from tests.unit.runner.turns.test_merges import MOVED
 from tests.unit.runner.turns.test_second_task import MERGE, confine
@@ -111,7 +112,7 @@ CASES = {
 MARKS = {"ahead": QUICK, "no-upstream": CI, "unreachable": CI, "private-remote": CI}
 
 
-@pytest.mark.parametrize("has_token", [True, False])
+@pytest.mark.parametrize("has_token", sample_cases([True, False], every=2))
 @pytest.mark.parametrize("case", [pytest.param(one, marks=MARKS.get(one, ())) for one in CASES])
 async def test_no_local_commit_is_in_the_clones_branch(shop, case, has_token):
     set_forge(shop, FORGE if has_token else None)

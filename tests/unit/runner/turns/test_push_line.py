@@ -156,6 +156,7 @@ async def test_no_reply_hides_the_line_or_passes_for_it(runner, lookups):
     assert reply == f"next\n\n{NO_PUSH} The server has `corral/1` at `aaaaaaa`. {STANDING}"
 
 
+@pytest.mark.suite("ci")
 async def test_each_pull_request_has_its_own_line_below_one_label(runner, lookups):
     for name in ("corral/1-c", "corral/1-b\u2028- Forged", BRANCH):
         push(runner, PUSHED._replace(branch=name))
@@ -172,6 +173,7 @@ async def test_each_pull_request_has_its_own_line_below_one_label(runner, lookup
     assert to_html(forged).endswith(f"{ending}\n<p>{IMITATED}</p>")
 
 
+@pytest.mark.suite("ci")
 async def test_a_reply_that_corral_wrote_has_the_line_only_for_a_new_push(runner, lookups):
     assert NO_PUSH in await runner.say("hello")
     for command in ("!usage", "!model", "!project", "/clear"):
@@ -198,6 +200,7 @@ async def test_a_killed_turn_has_the_line_after_any_number_of_kills(runner, look
     assert NO_PUSH in await runner.say("next")
 
 
+@pytest.mark.suite("ci")
 async def test_late_output_and_lost_background_work_have_the_line(runner, lookups):
     await runner.say(f"{START_COMMAND}\nend\nNOTHING_TO_REPORT")
     push(runner)
@@ -213,6 +216,7 @@ async def test_late_output_and_lost_background_work_have_the_line(runner, lookup
     assert (await runner.wait_for(Late)).result.failure.pushes == LINE
 
 
+@pytest.mark.suite("ci")
 async def test_a_push_that_no_message_follows_gets_its_own(runner, lookups):
     await runner.say("hello")
     push(runner)

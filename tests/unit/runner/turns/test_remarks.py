@@ -53,6 +53,7 @@ async def test_closing_text_comes_first_in_a_reply_and_in_late_output(runner):
     assert (await runner.continue_late()).result.reply.decode() == expected
 
 
+@pytest.mark.suite("ci")
 async def test_remarks_that_a_question_showed_are_not_repeated(runner):
     await runner.start()
     steps = "One.\ntool read a\nTwo.\nrun make\n.\ntool read a\nThree.\ntool read a\nBuilt."
@@ -62,6 +63,7 @@ async def test_remarks_that_a_question_showed_are_not_repeated(runner):
     assert reply == f"Built.{EARLIER}> allow_once.\n>\n> Three."
 
 
+@pytest.mark.suite("ci")
 async def test_each_message_of_codex_is_a_step_even_without_a_reported_call(runner):
     steps = script(write("Still ", "1"), write("waiting.", "1"), write("It passed.", "2"))
     await runner.start(command=[*STUB, "codex-acp"])

@@ -61,6 +61,7 @@ async def test_a_repeated_refusal_names_a_new_conversation(runner):
         assert "!new" not in (await runner.run(script)).detail
 
 
+@pytest.mark.suite("ci")
 async def test_a_client_without_a_chat_gets_everything(runner):
     await runner.start()
     result = await runner.run(f"Why.\ncall {json.dumps(PLAN)}\nEnd.", chat=None)
@@ -69,6 +70,7 @@ async def test_a_client_without_a_chat_gets_everything(runner):
     assert reply == f"End.\n\n{HEADING}\n\n> Why."
 
 
+@pytest.mark.suite("ci")
 async def test_a_plan_is_not_posted_again(runner):
     await runner.start()
     question = await runner.run(f"Rewrite it all.\ncall {json.dumps(PLAN)}")
@@ -80,6 +82,7 @@ async def test_a_plan_is_not_posted_again(runner):
     assert result.reply == b"(Permission was denied, and the agent stopped.)"
 
 
+@pytest.mark.suite("ci")
 async def test_a_shortened_explanation_and_linked_files_are_still_sent(runner):
     await runner.start()
     long = "Start " + "word " * 700 + "end."

@@ -1,12 +1,17 @@
 """A model that gives up because its calls cannot be reviewed has not answered."""
 
+import itertools
+
 import pytest
 
 from corral.bridge.chat.retry_policy import list_events
+from corral.runner.acp.errors import ErrorSigns, allow_retry
 from corral.runner.protocol.messages import Forget, Late
+from tests.suites import sample_cases
 from tests.unit.runner.turns.conftest import STUB
 from tests.unit.runner.turns.test_background_work import sdk_message, update
 from tests.unit.runner.turns.test_continuations import CLAUDE
+from tests.unit.runner.turns.updates import list_updates
 
 CODEX = [*STUB, "codex-acp", "2.14.1"]
 START = update("tool_call", kind="execute", rawInput={"command": "make"})
@@ -59,10 +64,28 @@ ENDINGS = {
 }
 
 
-@pytest.mark.parametrize(("agent", "command"), [("claude", CLAUDE), ("codex", CODEX)])
-async def test_only_a_review_that_is_out_of_service_is_retried(runner, agent, command):
+@pytest.mark.parametrize(
+    ("steps", "events"), [*ENDINGS["claude"], *ENDINGS["codex"]], ids=itertools.count()
+)
+def test_only_a_review_that_is_out_of_service_is_an_outage(steps, events):
+    signs = ErrorSigns()
+    for sent in list_updates(f"{steps}\nI give up."):
+        signs.update(sent)
+    error = signs.take_review_error()
+    assert bool(error) == bool(events)
+    if error:
+        result = allow_retry(error.build_notice())
+        assert list_events(result.outcome, result.failure) == events
+        assert "review of its commands" in result.detail
+
+
+@pytest.mark.parametrize(
+    ("agent", "command"), sample_cases([("claude", CLAUDE), ("codex", CODEX)], every=2)
+)
+async def test_a_turn_is_retried_after_an_outage_of_its_review(runner, agent, command):
     await runner.start(command=command, auto_continue=True)
-    for steps, events in ENDINGS[agent]:
+    refusal, *_, outage, after_progress = ENDINGS[agent]
+    for steps, events in (refusal, outage, after_progress):
         result = await runner.run(f"{steps}\nI give up.")
         assert list_events(result.outcome, result.failure) == events, steps
         assert result.outcome == ("agent_error" if events else "completed")

@@ -82,6 +82,7 @@ async def test_nothing_runs_that_cannot_be_confined(runner, tmp_path, monkeypatc
     assert (await runner.prepare("hello")).reason == LIVE_SESSION
 
 
+@pytest.mark.suite("ci")
 async def test_an_upload_is_in_the_next_sandbox_too(runner, work):
     file = attachments.encode([attachments.Attachment("base64", b"hi", "a", "text/plain")])
     for attached in (file, None):
@@ -90,6 +91,7 @@ async def test_an_upload_is_in_the_next_sandbox_too(runner, work):
         assert await runner.say(step, attachments=attached) == "hi"
 
 
+@pytest.mark.suite("ci")
 async def test_the_next_turn_has_the_new_nameserver(runner, work, tmp_path, monkeypatch):
     link = tmp_path / "resolv.conf"
     link.symlink_to("run/resolv.conf")
@@ -120,6 +122,7 @@ async def test_a_new_deny_rule_applies_from_the_next_turn(runner, work, tmp_path
     assert (await runner.say(look)).split() == ["WebFetch", "warm"]
 
 
+@pytest.mark.suite("ci")
 async def test_temporary_files_are_on_disk_and_go_with_their_sandbox(runner, work):
     root = runner.sandbox.temporary_root
     write(root / "1.987654321.killed/tmp/left", "")

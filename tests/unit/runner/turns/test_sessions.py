@@ -5,14 +5,18 @@ import json
 import pytest
 
 from corral.runner.acp.session.selectors import Selectors
+from tests.suites import sample_cases
 
 
 @pytest.mark.parametrize(
     "error",
-    [
-        {"message": "Invalid request", "data": {"reason": "thread_active_writer"}},
-        {"message": "Session 12 is already in use"},
-    ],
+    sample_cases(
+        [
+            {"message": "Invalid request", "data": {"reason": "thread_active_writer"}},
+            {"message": "Session 12 is already in use"},
+        ],
+        every=2,
+    ),
 )
 async def test_a_session_that_is_open_elsewhere_is_kept(runner, error):
     await runner.start()

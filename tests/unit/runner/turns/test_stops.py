@@ -14,6 +14,7 @@ from corral.runner.protocol.messages import Finished, Go, Kill, Late
 from corral.runner.supervision import processes, termination
 from corral.runner.supervision.processes import Reaction
 from corral.runner.vendors import claude
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.conftest import STUB
 
@@ -49,7 +50,7 @@ async def stop(runner, text, **fields):
 
 
 # The second dies with its parent, as a command in a sandbox does.
-@pytest.mark.parametrize("launcher", ["setsid", "setpriv --pdeathsig KILL"])
+@pytest.mark.parametrize("launcher", sample_cases(["setsid", "setpriv --pdeathsig KILL"], every=2))
 async def test_a_stop_lets_a_command_clean_up_and_spares_an_earlier_server(runner, launcher):
     await runner.start()
     server = await runner.say(SERVER)
@@ -107,6 +108,7 @@ async def test_a_stop_at_a_question_ends_the_requests_commands(runner):
     assert is_alive(server)
 
 
+@pytest.mark.suite("ci")
 async def test_an_earlier_servers_new_worker_is_spared(runner):
     await runner.start()
     worker = 'read _ <"$CONTINUE"; sleep 600 & echo $! >"$HOME/worker"; wait'
@@ -134,6 +136,18 @@ async def test_an_agent_that_does_not_stop_takes_earlier_commands_with_it(runner
     assert not is_alive(server)
 
 
+async def test_a_process_that_outlives_sigkill_is_returned(clock, monkeypatch, blockbuster):
+    blockbuster.deactivate()
+    signals = []
+    monkeypatch.setattr(processes, "send_signal", lambda _, number: signals.append(number))
+    survivor = processes.read(os.getpid())
+    clock.stop()
+    clock.skip_waits(termination)
+    assert await termination.terminate(lambda: [survivor]) == [survivor]
+    assert signals[-1] == signal.SIGKILL
+
+
+@pytest.mark.suite("ci")
 async def test_a_command_that_cannot_be_killed_is_reported(runner, clock, monkeypatch):
     await runner.start()
     turn, pid = await start_work(runner, f'{SERVER} >"$HOME/started"\nsh sleep 600')

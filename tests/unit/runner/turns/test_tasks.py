@@ -17,6 +17,7 @@ from corral.runner.acp.session import slash_commands
 from corral.runner.acp.session.unfinished_tasks import NOTE
 from corral.runner.protocol.messages import CHANNEL_BUSY, Finished, Go, Prepared, Refused
 from corral.runner.replies.quiet import QUIET_REPLY
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import WAIT_S, prepare_request
 from tests.unit.runner.turns.test_background_work import (
     CHANNEL,
@@ -85,6 +86,7 @@ async def test_the_stop_of_a_running_retry_ends_the_work_of_earlier_attempts(run
     assert (is_alive(server), is_alive(tests)) == (True, False)
 
 
+@pytest.mark.suite("ci")
 async def test_a_failed_turn_of_its_own_names_the_task_whose_work_has_ended(runner):
     await runner.start(command=CLAUDE, late_output=True)
     tests = await start_command(runner, "tests")
@@ -121,7 +123,7 @@ async def test_the_model_is_told_of_a_stop_before_an_earlier_tasks_timer_fires(r
     )
 
 
-@pytest.mark.parametrize("is_automatic", [True, False])
+@pytest.mark.parametrize("is_automatic", sample_cases([True, False], every=2))
 async def test_a_retry_learns_what_the_agent_has_done_since_the_failure(
     runner, clock, is_automatic
 ):
@@ -168,6 +170,7 @@ async def test_a_message_waits_for_an_own_turn_and_fails_with_it_unsent(runner, 
     assert (result.failure.nothing_ran, bool(result.failure.safe_stop_ms)) == (has_failed,) * 2
 
 
+@pytest.mark.suite("ci")
 async def test_a_command_that_the_agent_has_stopped_does_not_hide_the_next_one(runner):
     """The runner may look for the first one's processes only when the second one runs."""
     await runner.start(command=CLAUDE, late_output=True)

@@ -24,6 +24,7 @@ async def collect_reason(runner, question, **fields):
     return result.detail
 
 
+@pytest.mark.suite("ci")
 async def test_the_oldest_question_makes_room_only_after_ten_minutes(runner, monkeypatch):
     await runner.start(processes_max=2, approval_timeout_s=43_200)
     asked_s = mono_s()

@@ -35,6 +35,7 @@ async def until_kept(runner, *names):
     await until_true(lambda: list_kept(runner) == list(names), WAIT_S, "the sweep")
 
 
+@pytest.mark.suite("ci")
 async def test_an_upload_outlasts_its_process_and_runner_until_clear(runner):
     await runner.start(processes_max=1)
     await runner.say("hello", **message("one", "a"))

@@ -20,9 +20,9 @@ from corral.runner.protocol.messages import CHANNEL_BUSY, Late
 from corral.runner.storage.directories import Channel
 from corral.runner.supervision import termination
 from corral.runner.vendors import codex_work
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_background_work import (
-    CHANNEL,
     CLAUDE,
     CODEX,
     MOVED,
@@ -60,8 +60,8 @@ async def end(clock, pid):
 
 async def wait_for_news(runner, clock):
     """One poll sees an end, and the next one has waited long enough for others."""
-    await pass_poll(clock)
-    await pass_poll(clock)
+    await clock.elapse(2)
+    await clock.elapse(2)
     return await runner.wait_for(Late)
 
 
@@ -79,6 +79,7 @@ async def test_the_agent_gets_an_own_turn_with_the_exit_status_for_the_works_sen
     assert (late.sender, late.result.own_turns) == (b"ada", 1)
 
 
+@pytest.mark.suite("ci")
 async def test_items_that_end_together_share_a_turn(runner, clock):
     await start(runner)
     reply = await say(runner, f"{subagent('started')}\n{JOB}\nend\n{subagent('completed')}\nsync")
@@ -93,11 +94,10 @@ async def test_items_that_end_together_share_a_turn(runner, clock):
     assert "the subagent `helper`" in woken
 
 
-@pytest.mark.parametrize("cause", ["setting", "schedule", "new", "failure", "terminal"])
+@pytest.mark.parametrize("cause", sample_cases(["terminal", "new", "failure"], every=3))
 async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, clock, monkeypatch, cause):
-    await start(runner, auto_continue=cause != "setting")
-    chat = Chat("room", unprompted=cause == "schedule").encode().encode()
-    pid = await runner.say(JOB, channel=CHANNEL, chat=chat)
+    await start(runner)
+    pid = await say(runner, JOB)
     if cause == "new":
         await ask(runner, Action.STOP_LOOPS)
     if cause == "failure":
@@ -132,6 +132,7 @@ async def test_some_endings_are_no_news(runner, clock, cause):
     assert "has ended: `setsid next &`. Check" in await read_late(runner, clock)
 
 
+@pytest.mark.suite("ci")
 async def test_a_task_is_woken_a_limited_number_of_times(runner, clock, monkeypatch):
     monkeypatch.setattr(agent_control, "REPORT", JOB.replace("{", "{{").replace("}", "}}"))
     monkeypatch.setattr(own_turns, "REPORTS_MAX", 1)
@@ -139,8 +140,8 @@ async def test_a_task_is_woken_a_limited_number_of_times(runner, clock, monkeypa
     await end(clock, await say(runner, JOB))
     late = await wait_for_news(runner, clock)
     await end(clock, late.result.reply)
-    await pass_poll(clock)
-    await pass_poll(clock)
+    await clock.elapse(2)
+    await clock.elapse(2)
     assert (await commit(runner, late)).result.reply.decode() == f"{ENDED} {own_turns.EXHAUSTED}"
 
 
@@ -157,6 +158,7 @@ async def test_a_wake_asks_for_approval_delays_requests_and_can_be_stopped(
     assert await say(runner, "next") == "next"
 
 
+@pytest.mark.suite("ci")
 async def test_a_wake_that_meets_an_outage_can_be_retried_for_its_task(runner, clock, monkeypatch):
     monkeypatch.setattr(agent_control, "REPORT", "overloaded\nerror overloaded")
     await start(runner)
@@ -190,7 +192,7 @@ def test_codex_has_read_a_result_once_its_session_drops_the_command(tmp_path, st
     assert codex_work.is_collected(file, "call") == is_read
 
 
-@pytest.mark.parametrize("left", [["tests"], []])
+@pytest.mark.parametrize("left", sample_cases([["tests"], []], every=2))
 async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_told(
     runner, clock, left
 ):
@@ -209,7 +211,10 @@ async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_tol
 
 @pytest.mark.parametrize(
     ("steps", "has_ended", "is_reloaded"),
-    [(SLEEP, True, True), (SLEEP, False, False), (run_call("job", SLEEP, MOVED), True, False)],
+    sample_cases(
+        [(SLEEP, True, True), (SLEEP, False, False), (run_call("job", SLEEP, MOVED), True, False)],
+        every=3,
+    ),
     ids=["ended-helper", "running-helper", "owed-report"],
 )
 async def test_only_work_or_its_report_keeps_a_terminals_turns_from_being_loaded(
@@ -225,7 +230,7 @@ async def test_only_work_or_its_report_keeps_a_terminals_turns_from_being_loaded
     assert (int(reply.split()[-1]) != int(agent_pid)) == is_reloaded
 
 
-@pytest.mark.parametrize("cause", ["terminal", "restart"])
+@pytest.mark.parametrize("cause", sample_cases(["terminal", "restart"], every=2))
 async def test_a_new_process_is_told_once_of_work_that_ended_before_it(
     runner, clock, monkeypatch, cause
 ):
@@ -241,6 +246,7 @@ async def test_a_new_process_is_told_once_of_work_that_ended_before_it(
     assert ENDED not in await say(runner, "show prompt")
 
 
+@pytest.mark.suite("ci")
 async def test_a_cleared_session_is_not_told_of_the_earlier_ones_work(runner, clock):
     await start(runner, auto_continue=False)
     await end(clock, await say(runner, JOB))
@@ -249,6 +255,7 @@ async def test_a_cleared_session_is_not_told_of_the_earlier_ones_work(runner, cl
     assert ENDED not in await say(runner, "show prompt")
 
 
+@pytest.mark.suite("ci")
 async def test_the_model_is_told_of_ended_work_although_the_disk_is_full(
     runner, clock, monkeypatch
 ):

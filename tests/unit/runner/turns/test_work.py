@@ -13,6 +13,7 @@ from corral.runner.protocol.messages import Finished, Forget, Go, Kill, Progress
 from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.acp_run import AcpRun
 from corral.runner.storage.directories import Channel
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import AGENT, WAIT_S
 
 WEEK_S = 7 * 86_400
@@ -149,11 +150,14 @@ GEMINI_DETAILS = {"content": {"type": "text", "text": f"[in a (b)] ({PURPOSE}) [
 
 @pytest.mark.parametrize(
     "fields",
-    [
-        {"rawInput": {"command": SCRIPT, "description": PURPOSE}},
-        {"rawInput": {"command": SCRIPT, "description": " ", "command_description": PURPOSE}},
-        {"content": [GEMINI_DETAILS]},
-    ],
+    sample_cases(
+        [
+            {"rawInput": {"command": SCRIPT, "description": PURPOSE}},
+            {"rawInput": {"command": SCRIPT, "description": " ", "command_description": PURPOSE}},
+            {"content": [GEMINI_DETAILS]},
+        ],
+        every=3,
+    ),
 )
 async def test_progress_describes_a_command_that_questions_and_lists_show(runner, clock, fields):
     call = {"toolCallId": "a", "kind": "execute", "title": SCRIPT, **fields}
