@@ -1,6 +1,6 @@
 """A task ends in a pull request on a real Gitea, which Corral follows until it is merged.
 
-An ordinary user runs Corral in the lab, with the options of the how-to for a night.
+An ordinary user runs Corral in the lab, with the options of the tutorial.
 """
 
 import contextlib

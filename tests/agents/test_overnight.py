@@ -41,9 +41,9 @@ esac"""
 
 
 def read_options(agent):
-    """Return the how-to's options, up to the key and the token."""
-    page = (ROOT / "docs/how-to/overnight.md").read_text().replace("\\\n", "")
-    line = re.search(r"corral service install (.*) --env \w+", page)[1].replace("claude", agent)
+    """Return the tutorial's options, up to the key and the token."""
+    page = (ROOT / "docs/tutorial/first-pull-request.md").read_text().replace("\\\n", "")
+    line = re.search(r"corral service install (.*) --env-file", page)[1].replace("claude", agent)
     return shlex.split(line.replace("@bot:example.org", BOT).replace("@me:example.org", ALICE))
 
 
