@@ -1,7 +1,8 @@
 """The issues of a real Gitea become one pull request each, whatever is killed.
 
 The stub agent runs the line `sh …` of the command's instructions. Real agents get a script for
-each issue.
+each issue. `CORRAL_SCREENSHOT=docs/images/issues.png` with `-k web_client` renews the README's
+picture. Install an emoji font first, and shrink the file with pngquant.
 """
 
 import contextlib
@@ -19,10 +20,11 @@ from tests.agents.test_isolation import lab, list_options
 from tests.agents.test_overnight import WAIT_S, Night, allow_steps, kill_everything, read_options
 from tests.agents.test_turns import call
 from tests.contract.agents import lines
+from tests.contract.bridge.conversation.test_web_client import converse
 from tests.contract.conftest import reachable
 from tests.contract.local.test_account import BOT, accept_chat, alice, bot, server
 from tests.harness.agents.lab import write
-from tests.harness.bridge.nio_person import shown
+from tests.harness.bridge.nio_person import ok, shown
 
 __all__ = ["alice", "bot", "gitea", "lab", "reachable", "server", "shop"]
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(1200)]
@@ -31,6 +33,11 @@ BY_COMMAND, BY_LABEL = range(1, 11), range(11, 21)
 STOPPED, ASKING, CAPPED = 1, 2, BY_LABEL[-1]
 KILLED = (BY_COMMAND[-1], *BY_LABEL[:2])  # as many as run at once, so none is in a tool call
 CAP = 4
+PICTURED = {  # each issue's title, and the scripted model's reply
+    "The cart loses its coupon": "The cart now keeps its coupon.",
+    "Prices lack VAT": "Prices now include VAT.",
+    "Search is case-sensitive": "Search now ignores case.",
+}
 
 
 async def ask(night, command, answer):
@@ -198,3 +205,28 @@ async def test_twenty_issues_are_handed_over_in_the_evening(lab, shop, alice, ag
         later = read_costs(await ask(night, "!issues", "Issue tasks:"))
         assert round(later.pop(ASKING) - costs.pop(ASKING), 2) >= PRICE
         assert later == costs
+
+
+async def test_a_web_client_shows_each_pull_request_and_its_cost(lab, shop, alice, tmp_path):
+    variable, usage = AGENTS["claude"]
+    write(lab.root / "model/usage", json.dumps(usage))
+    for number, (title, reply) in enumerate(PICTURED.items(), start=1):
+        shop.forge.add_issue(title, "The shop needs it.", "owner")
+        reads = f"RUN{{{{./step read {number}}}}} NEXT " * number
+        close = f"RUN{{{{./step close {number}}}}} THEN{{{{{reply}}}}} RESUME"
+        write(lab.root / f"model/issue-{number}", reads + close)
+    shop.configure('preset = "claude"')
+    options = [*read_options("claude"), *list_options(lab, variable), *shop.options]
+    # A slow machine would post progress, and Hydrogen shows each edit as a message.
+    with shop.shell.up(*options, "--bridge-setting=max_task_progress_posts=0"):
+        allow_steps(shop.shell, shop.base)
+        ok(await alice.client.set_displayname("you"))
+        await accept_chat(alice)
+        steps = [("!issue 1 2 3", "All 3 issue tasks have ended, 3 with a pull request.")]
+        page = await converse(alice.client.homeserver, alice, steps, tmp_path)
+    pulls = {pull["html_url"] for pull in shop.list_pulls()}
+    assert len(pulls) == 3
+    assert pulls <= set(page["links"])
+    costs = {float(cost) for cost in re.findall(r"Task cost: \$(\d+\.\d\d)", page["text"])}
+    assert len(costs) == 3
+    assert sum(costs) == pytest.approx(len(lines(lab.root / "model/paid")) * PRICE)

@@ -56,22 +56,33 @@ async function converse(page) {
   }
   return {
     code: await replies.locator("pre").allInnerTexts(),
+    links: await replies.locator("a").evaluateAll((links) => links.map((link) => link.href)),
+    text: (await replies.allInnerTexts()).join("\n"),
     cells: await replies.locator("td").allInnerTexts(),
     bold: await replies.locator("strong").allInnerTexts(),
   };
 }
 
+// The area from the person's first message to the last reply.
+async function locateChat(page) {
+  const first = await page.locator(".Timeline_message.own").first().boundingBox();
+  const last = await page.locator(".Timeline_message").last().boundingBox();
+  return { x: 0, y: first.y, width: page.viewportSize().width, height: last.y + last.height - first.y };
+}
+
 async function main() {
   const server = await serve();
   const browser = await chromium.launch(given.launch);
-  const page = await browser.newPage({ viewport: { width: 790, height: 1116 }, deviceScaleFactor: 1.5 });
-  page.setDefaultTimeout(60_000);
+  const page = await browser.newPage({ viewport: { width: 560, height: 2000 }, deviceScaleFactor: 1.5 });
+  page.setDefaultTimeout(240_000);
   page.on("pageerror", (error) => console.error(error));
+  let clip;
   try {
     await page.goto(`http://127.0.0.1:${server.address().port}/`);
     console.log(JSON.stringify(await converse(page)));
+    clip = await locateChat(page);
   } finally {
-    await page.screenshot({ path: given.screenshot });
+    await page.screenshot({ path: given.screenshot, clip });
     await browser.close();
     server.close();
   }

@@ -33,20 +33,26 @@ TURNS = [  # the message, the task's state, its reply, and the text to wait for
 ]
 
 
+async def converse(url, person, steps, folder):
+    """Send each step's message, wait for its text, and return what the page shows."""
+    given = {
+        "homeserver": url,
+        "user": person.name,
+        "password": PASSWORD,
+        "steps": steps,
+        "screenshot": os.environ.get("CORRAL_SCREENSHOT", str(folder / "conversation.png")),
+    }
+    script = Path(__file__).with_name("hydrogen.cjs")
+    return await asyncio.to_thread(browser.run_script, script, given, *PACKAGES)
+
+
 @pytest.mark.timeout(900)
 async def test_a_conversation_in_a_web_client(plain_chats, bridge, alice, tmp_path):
     ok(await alice.client.set_displayname("you"))
     await alice.sees(await alice.room(ECHO, is_direct=True), ECHO, "Hi, I am Echo")
     bridge.script |= {message: (f"TASK_STATE_{state}", reply) for message, state, reply, _ in TURNS}
-    given = {
-        "homeserver": bridge.url,
-        "user": alice.name,
-        "password": PASSWORD,
-        "steps": [(message, expected) for message, _, _, expected in TURNS],
-        "screenshot": os.environ.get("CORRAL_SCREENSHOT", str(tmp_path / "conversation.png")),
-    }
-    script = Path(__file__).with_name("hydrogen.cjs")
-    page = await asyncio.to_thread(browser.run_script, script, given, *PACKAGES)
+    steps = [(message, expected) for message, _, _, expected in TURNS]
+    page = await converse(bridge.url, alice, steps, tmp_path)
     assert [block.strip() for block in page["code"]] == [CODE]
     assert page["cells"] == ["syslog", "2*3*4 MB"]
     assert page["bold"] == ["size", "7 days"]
