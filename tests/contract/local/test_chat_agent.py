@@ -320,7 +320,8 @@ async def test_a_real_model_with_a_small_context_gives_no_unmarked_cut_and_no_bl
                 answer = json.load(response)
         except urllib.error.HTTPError as error:
             refusals.append(error.code)
-            return error.code, error.read()
+            with error:
+                return error.code, error.read()
         choice = answer["choices"][0]
         answers.append((choice["message"]["content"].strip(), choice["finish_reason"]))
         return 200, answer

@@ -3,8 +3,8 @@
 import os
 import shutil
 import subprocess
-import urllib.request
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 from corral.local.servers.ports import free_port
@@ -45,8 +45,9 @@ def llama_server(context_tokens=2048):
 
     def loaded():
         assert process.poll() is None
-        with suppress(OSError), urllib.request.urlopen(f"http://127.0.0.1:{port}/health"):
-            return True
+        with suppress(OSError), closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", "/health")
+            return connection.getresponse().status == 200
 
     with subprocess.Popen([*argv, "--host", "127.0.0.1"]) as process:
         try:

@@ -220,7 +220,10 @@ def answers(url: str) -> bool:
             f"{url}/_matrix/client/versions", timeout=ANSWER_TIMEOUT_S
         ) as response:
             return bool(response.status == 200)
-    except (OSError, urllib.error.URLError):
+    except urllib.error.HTTPError as error:
+        error.close()
+        return False
+    except OSError:
         return False
 
 
