@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from corral.local.stack import unit_file
-from tests.contract.agents import scripted
+from tests.contract.agents import SCRIPTED_AGENT, scripted
 from tests.contract.local.kit import Shell
 from tests.contract.local.test_account import accept_chat, alice, ask, bot, server  # noqa: F401
 from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
@@ -38,7 +38,8 @@ async def test_the_command_keeps_an_edit_and_the_agent_answers(reachable, server
     )
 
     login = ("--password-file", "~/password", "--homeserver", server.url)
-    shell.run(*words, *login, status=1)  # the stub starts nothing
+    readable = f"--sandbox-readable={SCRIPTED_AGENT}"
+    shell.run(*words, *login, readable, status=1)  # the stub starts nothing
     (file,) = shell.glob("corral.toml")
     edited = file.read_text() + 'permissions = "deny"  # mine\n'
     file.write_text(edited)
