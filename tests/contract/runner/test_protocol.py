@@ -5,6 +5,7 @@ import json
 import os
 import socket
 import stat
+import warnings
 from dataclasses import replace
 from pathlib import Path
 
@@ -232,7 +233,8 @@ def test_the_socket_is_private_and_the_records_too(host: RunnerHost) -> None:
 def as_other_user(path: Path, uid: int) -> str:
     """What a process of another user gets when it says hello. Only root can ask."""
     read, write = os.pipe()
-    pid = os.fork()
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # pytest's threads
+        pid = os.fork()
     if pid == 0:
         answer = b"nothing"
         try:

@@ -61,7 +61,7 @@ async def test_another_major_version_is_refused_for_every_operation(
         (b'{"op":"fly","protocol":"0.1"}\n', "op"),
         (b'{"op":["ping"],"protocol":"0.1"}\n', "op"),
         (b"\xff\xfe\n", "UTF-8"),
-        (b"[" * 50_000 + b"\n", "nested"),
+        (b"[" * 131_000 + b"\n", "nested"),
         (PING + b"x", "only one line"),
         (PING + PING, "only one line"),
         (b"\n", "JSON"),
