@@ -157,7 +157,7 @@ def check_results(shop, night, overview):
         assert file["filename"] == f"issue-{number}"
         assert f"Closes #{number}" in pull["body"]
         (result,) = (one for one in posts if one.startswith(f"Issue {number}:") and "Done." in one)
-        shop.check_line(result.partition(" Task cost:")[0], pull)
+        shop.check_line(result, pull)
         assert (
             f"- Issue {number}: [pull request {pull['number']}]({pull['html_url']}) (" in overview
         )

@@ -155,7 +155,7 @@ class Shop:
     def check_line(self, post, pull):
         branch = pull["head"]["label"]
         commit = self.list_branches()[branch]
-        line = post.rpartition(LABEL)[2].splitlines()[0]
+        line = post.rpartition(LABEL)[2].splitlines()[0].partition(" Task cost: ")[0]
         assert line.startswith(f" Pushed `{branch}` at `{commit[:7]}`. ")
         assert line.endswith(f". Pull request: {pull['html_url']}")
 

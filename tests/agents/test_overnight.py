@@ -151,7 +151,9 @@ async def test_one_message_becomes_a_pushed_branch(
     with shell.up(
         *options, "--homeserver=http://127.0.0.1:8008", "--password-file=~/password"
     ) as up:
-        assert "No budget stops a running turn" in shell.printed
+        has_key = variable.endswith("API_KEY")
+        spending = "estimated cost of 25 USD" if has_key else "No budget stops a running turn"
+        assert spending in shell.printed
         give_rights(lab, shell, base)
         room = await accept_chat(alice)
         night = Night(alice, room, base)
