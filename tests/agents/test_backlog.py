@@ -190,6 +190,8 @@ async def test_twenty_issues_are_handed_over_in_the_evening(lab, shop, alice, ag
         write(lab.root / f"model/issue-{number}", compose_task(agent, number).replace("HOLD", ""))
 
     with shop.shell.up(f"--dir={shop.base}"):
+        for number in range(KILLED[0], CAPPED):  # no wait has to outlast the whole queue
+            await find_message(night, number, "Done.")
         await find_message(night, CAPPED, "cap")
         await read_post(night, "All 20 issue tasks have ended, 18 with a pull request.")
         overview = await ask(night, "!issues", "Issue tasks:")
