@@ -36,7 +36,7 @@ def test_only_a_stop_ends_an_unattended_task(tmp_path, session_seed):
         install_wheel(guest, wheel)
         create_project(guest)
         printed = guest.run(f"{INSTALL} 2>&1")
-        assert "No budget stops a running turn" in printed
+        assert "estimated cost of 25 USD" in printed
         directory = re.search("Deployment: (.*)", printed)[1]
         phone.ask("bot", "sh echo $ANTHROPIC_API_KEY $PWD", "corral-dummy-key.*/clones/")
 
