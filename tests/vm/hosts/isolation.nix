@@ -86,6 +86,7 @@ in
     mock-upstream = mock "mock" "${../programs/upstream.py}";
     mock-forge = mock "forge" (toString [
       "${../programs/forge.py}"
+      "${../../harness/forge/rate_limiter.py}"
       "${../../harness/forge/mock_server.py}"
       "${../../harness/forge/github_mock.py}"
     ]);

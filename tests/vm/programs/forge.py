@@ -1,4 +1,4 @@
-"""The mock GitHub of the isolation scenario. Its arguments are the files of the server and mock.
+"""The mock GitHub of the isolation scenario. Its arguments are the files of `MODULES`.
 
 A POST to /review or /failure adds a writer's review or a failed check to the first pull request.
 """
@@ -7,9 +7,21 @@ import runpy
 import ssl
 import sys
 import threading
+import time
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+
+MODULES = ("rate_limiter", "mock_server", "github_mock")  # each imports the one before it
+
+
+def load_modules():
+    """The guest's Python has neither Corral nor its tests, so supply what the mock imports."""
+    sys.modules["corral.core.clock"] = SimpleNamespace(wall_ms=lambda: time.time_ns() // 10**6)
+    for name, path in zip(MODULES, sys.argv[1:], strict=True):
+        module = SimpleNamespace(**runpy.run_path(path))
+        sys.modules[f"tests.harness.forge.{name}"] = module
+        yield module
 
 
 def intercept(server, forge, request):
@@ -28,9 +40,8 @@ def intercept(server, forge, request):
 def main():
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain("/run/tls.pem", "/run/secrets/tls.key")
-    server = SimpleNamespace(**runpy.run_path(sys.argv[1]))
-    sys.modules["tests.harness.forge.mock_server"] = server  # which the mock imports
-    forge = runpy.run_path(sys.argv[2])["GitHubMock"](Path("/run/forge"), port=9443)
+    _, server, github = load_modules()
+    forge = github.GitHubMock(Path("/run/forge"), port=9443)
     forge.token = Path("/run/secrets/forge-token").read_text(encoding="utf-8-sig").strip()
     forge.enable_tls(context, "git.mock.test")
     forge.set_role("carol", "write")
