@@ -1,6 +1,6 @@
 """A clone in another home than the owner's has only what the server has, or `base_branch` names."""
 
-import shutil
+import os
 
 import pytest
 
@@ -8,6 +8,7 @@ from corral.runner.network.plan import NetworkPlan
 from corral.runner.protocol import late
 from corral.runner.sandbox import confinement
 from corral.runner.sandbox.confinement import HomesPlan
+from tests.harness import conda
 from tests.harness.agents.lab import write
 from tests.harness.forge.mocks import GitHubMock
 from tests.unit.runner.forge.test_git_proxy import plan_mock
@@ -215,8 +216,9 @@ async def test_a_guest_with_a_token_gets_the_servers_refs_and_can_push(runner, t
         assert mock.read_branch(branch) == shop.run("git rev-parse HEAD")
 
 
-@pytest.mark.skipif(not shutil.which("git-lfs"), reason="needs git-lfs")
-async def test_a_guest_gets_only_the_lfs_files_of_published_commits(shop):
+async def test_a_guest_gets_only_the_lfs_files_of_published_commits(shop, monkeypatch):
+    tools = conda.program("git-lfs", "3.7.1").parent
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{tools}")
     await shop.start(f"""{PLAIN}; git lfs install --local; git lfs track big; echo old >big
         git add .; {COMMIT} Old; echo new >big; {COMMIT} New -a; {PUSH}
         echo private >big; {COMMIT} Private -a""")
