@@ -19,6 +19,11 @@ def program(name, version):
     return install(name, version, name)
 
 
+def add_git_lfs(monkeypatch):
+    """Put git-lfs on the test's PATH."""
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{program('git-lfs', '3.7.1').parent}")
+
+
 def install(package, version, name):
     """Return the path of the program `name` in exactly this version of the package."""
     prefix = TOOLS / f"{package}-{version}"

@@ -117,7 +117,7 @@ def test_an_address_that_node_cannot_reach_is_named(rehearse):
 
 @pytest.mark.suite("full")
 def test_a_large_file_is_downloaded_whatever_its_name(rehearse, tmp_path, monkeypatch):
-    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{conda.program('git-lfs', '3.7.1').parent}")
+    conda.add_git_lfs(monkeypatch)
     script = """cd shop; git lfs install --local; git lfs track '*.bin'; echo big >'a [2],é.bin'
         git add .; git commit -qm big; git push -q"""
     run_script(script, tmp_path)

@@ -1,7 +1,5 @@
 """A clone in another home than the owner's has only what the server has, or `base_branch` names."""
 
-import os
-
 import pytest
 
 from corral.runner.network.plan import NetworkPlan
@@ -217,8 +215,7 @@ async def test_a_guest_with_a_token_gets_the_servers_refs_and_can_push(runner, t
 
 
 async def test_a_guest_gets_only_the_lfs_files_of_published_commits(shop, monkeypatch):
-    tools = conda.program("git-lfs", "3.7.1").parent
-    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{tools}")
+    conda.add_git_lfs(monkeypatch)
     await shop.start(f"""{PLAIN}; git lfs install --local; git lfs track big; echo old >big
         git add .; {COMMIT} Old; echo new >big; {COMMIT} New -a; {PUSH}
         echo private >big; {COMMIT} Private -a""")
