@@ -110,6 +110,7 @@ def holders(pipe: str) -> dict[int, int]:
     return found
 
 
+@pytest.mark.suite("ci")
 def test_nobody_but_the_runner_holds_the_write_end_of_a_barrier(host: RunnerHost) -> None:
     daemon = host.up()
     pids = [daemon.prepare(f"t{number}").run.pid for number in range(8)]

@@ -189,8 +189,12 @@ def _exec_child(
 def _yield_to_oom_killer() -> None:
     """At a memory limit, have the kernel kill a run's process even if the runner is larger."""
     with contextlib.suppress(OSError):
-        # After a fork, a file object costs dozens of copied pages. The exec closes the descriptor.
-        os.write(os.open("/proc/self/oom_score_adj", os.O_WRONLY), b"500")
+        # After a fork, a file object costs dozens of copied pages.
+        fd = os.open("/proc/self/oom_score_adj", os.O_WRONLY)
+        try:
+            os.write(fd, b"500")
+        finally:
+            os.close(fd)
 
 
 def _keep_only(theirs: list[int]) -> int:
