@@ -126,6 +126,17 @@ class Session:
         [prompt] = self.lab.prompts(ident)
         return prompt
 
+    def acknowledges_through_mcp(self):
+        """Ask until the agent has the tool: Codex and Claude take prompts before it has loaded."""
+        sent = []
+
+        def ask_again():
+            sent.append(self.send('CALL{{ack {"message_id": "@MESSAGE"} }}'))
+            self.delivered(sent[-1])
+            return "acknowledged" in map(self.tamq.state, sent)
+
+        self.until(ask_again, "the acknowledgement")
+
 
 @contextlib.contextmanager
 def started(services, agent, how, *, setup):
@@ -171,8 +182,7 @@ class TestEveryAgent:
         session.until(lambda: last.search(session.tmux.run("capture-pane", "-pS-50")), "the rest")
 
     def test_the_agent_acknowledges_and_replies_through_mcp(self, session):
-        ident = session.send('CALL{{ack {"message_id": "@MESSAGE"} }}')
-        session.until(lambda: session.tamq.state(ident) == "acknowledged", "the acknowledgement")
+        session.acknowledges_through_mcp()
         arguments = json.dumps({"turn_id": "@TURN", "text": "-größe\n$HOME"})
         assert session.services.ask(f"CALL{{{{reply {arguments} }}}}") == "-größe\n$HOME"
 
@@ -190,6 +200,7 @@ def test_the_set_up_allows_tamq_ack_but_sending_a_file_needs_approval(services, 
     with started(services, agent, how, setup=how == "attach") as session:
         session.send("RUN{{tamq ack @MESSAGE}}")
         session.until(lambda: session.lab.tool_results("acknowledged (was"), "the tool's result")
+        session.acknowledges_through_mcp()
         reply = 'CALL{{reply {"turn_id": "@TURN", "text": "done"} }}'
         assert services.ask(reply) == "done"
         write(session.lab.home / "private", "private")
