@@ -58,7 +58,7 @@ with socket.socket(socket.AF_UNIX) as server:
 
 
 class Child:
-    """A forked process, with the part of `asyncio.subprocess.Process` that the tests use."""
+    """A forked process, with the part of `asyncio.subprocess.Process` that a supervisor needs."""
 
     def __init__(self, pid: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter):
         self.pid = pid
@@ -74,11 +74,6 @@ class Child:
 
     async def wait(self) -> int:
         return await asyncio.shield(self._exit)
-
-    def send_signal(self, number: int) -> None:
-        if self.returncode is not None:
-            raise ProcessLookupError(self.pid)
-        os.kill(self.pid, number)
 
 
 class ForkServer:

@@ -15,6 +15,7 @@ from aiohttp.test_utils import TestServer
 from nio.crypto.attachments import decrypt_attachment
 
 from corral.bridge.ledger.database import Target, connection
+from corral.core.system import procfs
 from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person, replies_to
@@ -169,7 +170,7 @@ class EncryptedStack(WarmStack):
         await self.supervisor.ready(BRIDGE, TIMEOUT_S)
         before, orders = self.kills().count(point), self.base / "orders"
         orders.write_text(point)
-        self.bridge.process.send_signal(signal.SIGUSR2)
+        procfs.pidfd_send_signal(self.bridge.pidfd, signal.SIGUSR2)
         await wait.until_true(lambda: not orders.exists(), TIMEOUT_S, "the bridge to be armed")
         yield
         await wait.until_true(lambda: self.kills().count(point) > before, TIMEOUT_S, point)
