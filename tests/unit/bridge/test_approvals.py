@@ -25,6 +25,7 @@ SCHEDULED = replace(TOOL, needs_reply=True)
 OTHER = replace(TOOL, job_id="k", event_id="$q2", our_id="txn2", threads={"$root2"})
 SECOND = replace(TOOL, number=2, age_s=1.0)
 HINT = Unclear()
+OF_MESSAGES = ("message", "late")  # origins whose work a message has started
 
 
 def message(text, sender=ANN, **fields):
@@ -159,13 +160,22 @@ def plan(jobs, item):
     return admission_plan.plan(Incoming("t", b"", (), (item,)), known, Limits())
 
 
-@pytest.mark.parametrize(
-    ("origin", "answers"), [("message", 1), ("late", 1), ("schedule", 0), ("webhook", 0)]
-)
-def test_a_bare_yes_answers_no_schedule_or_webhook(origin, answers):
+@pytest.mark.parametrize("origin", Origin)
+def test_a_bare_yes_answers_only_the_question_of_a_message(origin):
     jobs = {}
     ask(jobs, "a", ANN, origin)
-    assert len(plan(jobs, message("yes")).controls) == answers
+    assert bool(plan(jobs, message("yes")).controls) == (origin in OF_MESSAGES)
+
+
+@pytest.mark.parametrize("origin", [origin for origin in Origin if origin not in OF_MESSAGES])
+def test_a_message_does_not_depend_on_the_approval_of_other_work(origin):
+    jobs = {}
+    ask(jobs, "a", ANN, origin)
+    planned = plan(jobs, message("deploy it"))
+    assert [job.reason for job in planned.jobs] == [None]
+    assert not planned.asides
+    [notice] = planned.notices
+    assert "waits for earlier work" in notice.body
 
 
 YES = message("yes", reply_to="$qa1")
@@ -202,7 +212,7 @@ def assert_points_at(job, said, own):
     assert said.age_s <= job.asked_s
     assert APPROVING.get(said.text)
     assert [one.job_id for one in own] == [job.job_id]
-    assert job.origin not in ("schedule", "webhook")
+    assert job.origin in OF_MESSAGES
     assert not said.needs_mention
     assert not job.overtaken
     assert job.asked_s - said.age_s <= 600
@@ -212,7 +222,7 @@ def assert_points_at(job, said, own):
 
 def assert_prompt_waits(planned, said, own):
     """A prompt that was written during its sender's approval gets a hint, and is tied to it."""
-    own = [job for job in own if job.origin not in ("schedule", "webhook")]
+    own = [job for job in own if job.origin in OF_MESSAGES]
     owed = [job for job in own if not job.answered and not 0 <= job.asked_s < said.age_s]
     for new in planned.jobs:
         if new.reason is None and owed:
@@ -221,13 +231,14 @@ def assert_prompt_waits(planned, said, own):
     assert own or not planned.asides
 
 
-def after_question(*steps, text):
-    return [("ask", "a", ANN, "message"), *steps, {"sender": ANN, "text": text, "age_s": 0.0}]
+def after_question(*steps, text, origin="message"):
+    return [("ask", "a", ANN, origin), *steps, {"sender": ANN, "text": text, "age_s": 0.0}]
 
 
 @example(after_question(("wait", 602.0), text="yes every time"))
 @example(after_question(("post",), text="yes, do it"))
 @example(after_question(text="deploy it"))
+@example(after_question(text="deploy it", origin="pull"))
 @example(after_question(("wait", -3600.0), text="deploy it"))
 @settings(max_examples=300)
 @given(st.lists(st.one_of(ASK, WAIT, POST, NEW, WRITE, WRITE), min_size=4, max_size=25))

@@ -8,7 +8,7 @@ A tool runs only on an answer that points at its question, and only the asker an
 | replies to any other message | never |
 | replies to nothing | if all of the following hold |
 
-- It is their only open question, and no schedule or webhook asked it.
+- It is their only open question, and its origin needs no reply (`OriginRules.needs_reply`).
 - The message is outside threads, or in the question's.
 - It mentions the agent, or nobody else has written there since the question.
 - It is an explicit yes, a no or a choice. Free text counts unless the question asks for a tool.
@@ -17,7 +17,7 @@ A tool runs only on an answer that points at its question, and only the asker an
   own hints and progress.
 
 A yes that does not count gets a hint. It never becomes a prompt, which an agent could take as
-approval. But a yes to an ended turn is an ordinary message if only a schedule or webhook asks.
+approval. But a yes to an ended turn is an ordinary message if every question needs a reply.
 The ledger and the worker also refuse an answer that was written before its question.
 A reply or reaction to the question cannot have been, whatever the clocks say.
 """

@@ -41,7 +41,7 @@ from corral.core.chat.grammar import Kind
 # Rate limits apply to new jobs, not to answers.
 _MAY_ANSWER: Final = frozenset({None, *RATE_LIMITS, Reason.LOOP})
 BEHIND_RUN: Final = (
-    "Your message waits for a schedule's or webhook's run, which has an open question. It runs "
+    "Your message waits for earlier work, which has an open question. It runs "
     "afterwards, whatever you answer. To answer, reply to the question itself."
 )
 

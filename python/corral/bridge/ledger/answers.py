@@ -1,8 +1,8 @@
 """Ledger access for the approval rule: the agent's posts since a question, and asides.
 
 An aside is a message that its sender wrote during their approval, and that is no answer. It may be
-an assent in other words, so it must not reach the agent after a no. The approval of a schedule's
-or webhook's run has no asides.
+an assent in other words, so it must not reach the agent after a no. An approval that needs a
+reply (`OriginRules.needs_reply`) has no asides.
 """
 
 from typing import Final
