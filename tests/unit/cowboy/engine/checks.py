@@ -171,8 +171,10 @@ class Checks:
 
     def may_go(self, turn_id: str, attempt: int) -> None:
         (turn,) = (turn for turn in self.rows.values() if turn.id == turn_id)
-        if turn.state is State.REPLYING:  # a session's answer came meanwhile: a kill follows
-            assert self._model.runner.repeats
+        if turn.state is State.REPLYING:
+            # A session has answered and a kill follows, or the run is over and go starts nothing.
+            run = self._model.runner.runs.get(turn_id)
+            assert self._model.runner.repeats or run is None or run.over
         else:
             assert turn.state is State.DISPATCHED
         assert turn.attempt == attempt

@@ -39,6 +39,20 @@ def test_an_uncommitted_start_sends_no_go(model: ModelDeployment) -> None:
     assert model.runner.went[model.turn(entry).id] == 1
 
 
+def test_a_go_that_is_repeated_as_the_run_ends_starts_nothing(model: ModelDeployment) -> None:
+    entry = stages.dispatched(model)
+    turn = model.turn(entry)
+    model.runner.query(turn.id, turn.attempt)  # its answer says "prepared" too
+    model.hear(1)
+    model.tick()
+    model.runner.end(turn.id, "completed", b"done")
+    model.hear()
+    model.tick()
+    model.finish()
+    assert model.runner.went[turn.id] == 1
+    assert model.answers(entry) == [("completed", "done")]
+
+
 def test_killed_between_start_and_go(model: ModelDeployment) -> None:
     entry = stages.dispatched(model)
     model.hear()
