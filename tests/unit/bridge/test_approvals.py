@@ -164,7 +164,7 @@ def plan(jobs, item):
 def test_a_bare_yes_answers_only_the_question_of_a_message(origin):
     jobs = {}
     ask(jobs, "a", ANN, origin)
-    assert bool(plan(jobs, message("yes")).controls) == (origin in OF_MESSAGES)
+    assert len(plan(jobs, message("yes")).controls) == (1 if origin in OF_MESSAGES else 0)
 
 
 @pytest.mark.parametrize("origin", [origin for origin in Origin if origin not in OF_MESSAGES])
