@@ -27,7 +27,7 @@ class Run:
     phase: RunPhase = RunPhase.PREPARED
     result: RunResult | None = None
     ending: bool = False
-    is_repeat: bool = False  # an earlier run of this attempt has woken the session
+    is_repeat: bool = False  # this attempt has had an earlier run, whether or not that went
 
     @property
     def over(self) -> bool:
@@ -49,6 +49,7 @@ class ModelRunner:
     went: Counter[str] = field(default_factory=Counter)  # how often a turn's agent really ran
     refusing: str = ""
     repeats: bool = False
+    prepared: set[tuple[str, int]] = field(default_factory=set)
     woken: set[tuple[str, int]] = field(default_factory=set)
 
     @property
@@ -68,7 +69,8 @@ class ModelRunner:
             # A session that has answered is told so while the next one is woken.
             assert self.repeats or not beside, f"{turn} is to run beside {beside} of its channel"
             self.never_went.pop(turn, None)
-            is_repeat = self.repeats and (turn, attempt) in self.woken
+            is_repeat = self.repeats and (turn, attempt) in self.prepared
+            self.prepared.add((turn, attempt))
             self.runs[turn] = Run(attempt, lane, resumed, is_repeat=is_repeat)
         self._tell(Prepared(turn, attempt, _SOMEWHERE))
 

@@ -156,6 +156,20 @@ def test_a_cancel_between_a_repeats_prepare_and_go_withdraws_the_wake() -> None:
     assert not model.runner.runs
 
 
+def test_a_cancel_ends_a_turn_whose_go_died_with_the_daemon() -> None:
+    model = ModelDeployment(runner="tamq")
+    entry = model.deliver(message_id=stages.TARGET_ID)
+    model.hear()
+    model.tick(die=True)  # the start is committed, and the run still waits at its barrier
+    model.attach()
+    model.connect_runner()
+    cancel = model.cancel(stages.TARGET_ID)  # the kill follows the query, in one tick
+    model.finish()
+    assert model.outcomes(entry) == [Outcome.CANCELLED]
+    assert model.outcomes(cancel) == [Outcome.CANCEL_APPLIED]
+    assert not model.runner.runs
+
+
 def test_an_answer_before_the_cancelled_run_is_over_wins() -> None:
     model, entry = woken()
     cancel = model.cancel(stages.TARGET_ID)
