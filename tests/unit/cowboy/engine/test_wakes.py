@@ -158,7 +158,7 @@ def test_a_cancel_between_a_repeats_prepare_and_go_withdraws_the_wake() -> None:
 
 def test_a_cancel_ends_a_turn_whose_go_died_with_the_daemon() -> None:
     model = ModelDeployment(runner="tamq")
-    entry = model.deliver(message_id=stages.TARGET_ID)
+    entry = stages.dispatched(model)
     model.hear()
     model.tick(die=True)  # the start is committed, and the run still waits at its barrier
     model.attach()
