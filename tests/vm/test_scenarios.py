@@ -4,6 +4,8 @@ Scenarios that need their own kernel run in a VM, which is emulated and ten time
 KVM. The others run in containers with the same image, units, systemd and programs.
 """
 
+import inspect
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -31,6 +33,15 @@ class Ended:
     kept: Path | None
     lines: list[str]
     took_s: float
+
+
+@pytest.fixture
+def blockbuster() -> None:
+    """No check for blocking calls: Corral runs in the guests.
+
+    The check replaces `os.rmdir` for each test, which breaks a `shutil.rmtree` that is under way
+    in another scenario's thread.
+    """
 
 
 @pytest.fixture(scope="module")
@@ -94,6 +105,10 @@ def test_scenario(
     record_property(SECONDS, round(one.took_s))
     scenario.say("\n".join(one.lines))
     assert one.kept is None, f"see {one.kept}"
+
+
+def test_os_is_not_patched_while_scenarios_run() -> None:
+    assert inspect.isbuiltin(os.rmdir)
 
 
 @pytest.mark.parametrize(
