@@ -136,6 +136,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     random.seed(derive_seed(item))
 
 
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """Name a failed test at once, because a stage can take an hour and may never end."""
+    if report.failed:
+        print(f"\nfailed: {report.nodeid}", flush=True)
+
+
 def pytest_report_header(config: pytest.Config) -> str:
     return f"{seeds.VARIABLE}={config.stash[_seed]}"
 

@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -73,16 +74,21 @@ QUICK_SAMPLES = {"unit", "rule[a]", "kill[y]"}
 CI_SAMPLES = {"slow_unit", "rule[b]", "kill[x]"}
 
 
-def collect(folder, arguments, samples=SAMPLES, **env):
-    """Return the names of the selected tests, or the error."""
+def run_pytest(folder, arguments, samples, **env):
+    """Run the samples with the project's own setup."""
     for name, text in samples.items():
         file = folder / "tests" / name
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(f"import pytest\nfrom tests import suites\n{text}")
     for name in ("__init__.py", "conftest.py", "seeds.py", "suites.py", "../pyproject.toml"):
         shutil.copy(ROOT / "tests" / name, folder / "tests" / name)
-    argv = [sys.executable, "-m", "pytest", "-q", "--collect-only", *arguments]
-    done = subprocess.run(argv, cwd=folder, env=env, capture_output=True, text=True)
+    argv = [sys.executable, "-m", "pytest", "-q", *arguments]
+    return subprocess.run(argv, cwd=folder, env=env, capture_output=True, text=True)
+
+
+def collect(folder, arguments, samples=SAMPLES, **env):
+    """Return the names of the selected tests, or the error."""
+    done = run_pytest(folder, ["--collect-only", *arguments], samples, **env)
     if done.returncode:
         return done.stdout + done.stderr
     return set(re.findall(r"::test_(.*)", done.stdout))
@@ -118,6 +124,20 @@ def test_a_marker_that_its_suite_would_miss_is_refused(tmp_path):
         "contract/test_d.py": "from tests.markers import quick\n@quick\ndef test_rule(): pass",
     }
     assert 'must itself have `suite("quick")`' in collect(tmp_path, ["tests/contract"], samples)
+
+
+KILLED = """
+import os
+def test_pass(): pass
+def test_fail(): assert False
+def test_kill(): os.kill(os.getpid(), 9)
+"""
+
+
+def test_a_killed_run_has_named_its_failures(tmp_path):
+    done = run_pytest(tmp_path, [], {"unit/test_e.py": KILLED}, PYTHONPATH=str(ROOT / "python"))
+    assert done.returncode == -signal.SIGKILL
+    assert re.findall(r"tests/\S+", done.stdout) == ["tests/unit/test_e.py::test_fail"]
 
 
 OUTCOMES = """
