@@ -34,7 +34,7 @@ ROOT = Path(__file__).resolve().parent.parent
 @dataclass(frozen=True)
 class Stage:
     title: str
-    timeout_s: int
+    timeout_s: int  # only for a hang, so it must be far above the time on a slow machine
     budget_min: float = 0  # its share of the full suite's 90 minutes on two cores; it fails nothing
     floor: bool = False  # with the oldest supported dependencies
     by_file: bool = False  # each file stays on one worker, which starts its servers once
@@ -82,14 +82,14 @@ LONG_IN_CONTAINERS = (
 # `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600, 2),
-    Stage("contract", 7200, 23, spare_workers=2),
+    Stage("contract", 14400, 23, spare_workers=2),
     Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
     Stage("agents", 10800, 15, spare_workers=3),
     Stage("crash", 10800, 17, spare_workers=2),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
     Stage("vm", 10800, 20, by_file=True, cores_per_worker=2, parts=LONG_IN_CONTAINERS),
-    Stage("unit", 1200, 7, parts=(TURNS,)),
+    Stage("unit", 3600, 7, parts=(TURNS,)),
     Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200, 3),
 )
@@ -99,7 +99,7 @@ WITHOUT_VM = ("crash", "agents", "contract", "lint", "nix", "unit")
 QUICK_PARTS = ("unit", "unit/cowboy", "unit/runner", TURNS, "contract/bridge/ledger")
 SUITES = {
     "quick": Stage("quick", 900, folders=WITHOUT_VM, parts=QUICK_PARTS, has_workers=False),
-    "ci": Stage("ci", 2400, folders=WITHOUT_VM, spare_workers=2),
+    "ci": Stage("ci", 3600, folders=WITHOUT_VM, spare_workers=2),
 }
 
 

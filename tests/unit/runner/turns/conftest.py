@@ -25,6 +25,7 @@ from tests.unit.runner.runner_host import AGENT, WAIT_S, prepare_request
 from tests.unit.runner.test_plan import sources
 
 STUB = [sys.executable, "-IS", str(Path(__file__).with_name("stub_agent.py"))]
+SANDBOXED_WAIT_S = 120.0  # such a turn may start a sandbox for each of dozens of git commands
 
 
 class Runner:
@@ -98,7 +99,7 @@ class Runner:
         return (self.folder / "decisions").read_text().split()
 
     async def wait_for(self, kind):
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(SANDBOXED_WAIT_S if self.sandbox else WAIT_S):
             while not isinstance(event := await self._events.get(), kind):
                 pass
         return event
