@@ -232,7 +232,8 @@ async def test_an_answer_and_a_cancellation_need_no_slot(chat):
     asked = await chat.write("@scout ask x")
     question = await chat.wait_for_question()
     await chat.write("@scout queued 0 x", room=rooms[0])
-    await chat.wait_for_post("the agent is busy", rooms[0])
+    # Its one notice may blame the slot, which the question's job holds while it polls.
+    await chat.wait_for_row("SELECT 1 FROM bridge_delegations WHERE wait_cause = 'busy'")
     dropped = await chat.write("@scout reply never", room=rooms[1])
     await chat.write("!cancel", room=rooms[1])
     assert await chat.outcome(dropped) == "canceled"
