@@ -16,6 +16,7 @@ from corral.local.servers.wait import until_true
 WAIT_S = 30.0
 LOOP_ROUNDS = 20  # enough for a chain of tasks that do no I/O
 NS_PER_S = 10**9
+EXACT_NS = NS_PER_S // 512  # a float of seconds holds each multiple of this without rounding
 call_at_real_time = asyncio.BaseEventLoop.call_at
 
 
@@ -104,6 +105,7 @@ class MovableClock:
         """Stop the clock, so that a test can look just before a wait ends without racing it."""
         if not self.is_stopped:
             self._stopped_at_ns = time.monotonic_ns()
+            self._skipped_ns += -self.mono_ns % EXACT_NS
         if wall_ms is not None:
             self._wall_lead_ns = wall_ms * 10**6 - self.mono_ns
         self.advance(0)

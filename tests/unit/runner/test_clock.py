@@ -26,6 +26,15 @@ async def test_a_stopped_clock_fires_timers_in_order_and_only_when_it_is_moved(c
     await asyncio.gather(*tasks)
 
 
+def test_a_stopped_clock_measures_whole_seconds_exactly(clock):
+    clock.advance(0.123_456_789)
+    clock.stop()
+    started_s = mono_s()
+    for total_s in (10**power for power in range(9)):  # a float loses a bit at each doubling
+        clock.advance(total_s - round(mono_s() - started_s))
+        assert mono_s() - started_s == total_s
+
+
 async def test_a_tests_own_timeout_ignores_the_clock(clock):
     started_s = mono_s()
     async with asyncio.timeout(600):
