@@ -75,11 +75,12 @@ class Night:
     async def play(self) -> "Night":
         try:
             await self._prepare()
+            # All nights start their agents at once, so the first step takes longer than any other.
             if self.plan.earlier:
                 await self._request("earlier")
-                await self._watch(lambda seen: seen.search("DONE-earlier"), STALL_S)
+                await self._watch(lambda seen: seen.search("DONE-earlier"), PATIENCE_S)
             await self._request("main")
-            await self._watch(lambda seen: seen.select("started", self.plan.steps[0]), STALL_S)
+            await self._watch(lambda seen: seen.select("started", self.plan.steps[0]), PATIENCE_S)
             for scene in self.plan.scenes:
                 await self._play_scene(scene)
             await self._finish()
@@ -233,7 +234,9 @@ class Night:
             self.overlaps.update((one, event) for one in ongoing)
         if event in (*plans.KILLS, *plans.REFUSALS) and scene and scene.step:
             await self._await_failure(event, began_at)
-        elif event in ("!stop", "!new", "!status", "!retry"):
+        elif event in ("!stop", "!new", "!status"):  # the reply may queue behind other rooms'
+            await self._watch(lambda seen: seen.after(began_at).search(NO_WELCOME), PATIENCE_S)
+        elif event == "!retry":  # it has no reply if it starts a turn
             await self._watch(lambda seen: seen.after(began_at).search(NO_WELCOME))
         elif event == plans.TESTS_END and plans.TESTS in ongoing and self._is_claude_waiting():
             await self._watch(
