@@ -63,7 +63,7 @@ def find_clean_commit() -> str | None:
 def _run_git(*arguments: str) -> str | None:
     try:
         done = subprocess.run(["git", *arguments], capture_output=True, text=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     return done.stdout.strip()
 
@@ -71,5 +71,5 @@ def _run_git(*arguments: str) -> str | None:
 def _read_progress() -> Progress | None:
     try:
         return Progress(**json.loads(FILE.read_text(encoding="utf-8")))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None

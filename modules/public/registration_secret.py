@@ -24,7 +24,7 @@ def read_settings(paths: list[Path]) -> dict[str, str]:
         for file in sorted(path.glob("*.yaml")) if path.is_dir() else [path]:
             try:
                 content = yaml.safe_load(file.read_bytes())
-            except (OSError, yaml.YAMLError):
+            except OSError, yaml.YAMLError:
                 continue  # Synapse reports it, and the error may quote a secret
             if isinstance(content, dict):
                 settings |= {key: content[key] for key in (INLINE, FILE) if key in content}

@@ -134,7 +134,7 @@ class WorkChain(ChainStack):
         for pid in self.lab.processes():
             try:
                 words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-            except (FileNotFoundError, ProcessLookupError):  # a job's short command has ended
+            except FileNotFoundError, ProcessLookupError:  # a job's short command has ended
                 continue
             if any(word.endswith(argument) for word in words) and b"--unshare-pid" not in words:
                 victims.append(pid)

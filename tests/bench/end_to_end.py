@@ -198,7 +198,7 @@ def read_pss_kib(pid: int | str) -> int:
     try:
         own = (proc / "smaps_rollup").read_text().partition("\nPss:")[2].split()[0]
         children = " ".join(path.read_text() for path in proc.glob("task/*/children"))
-    except (FileNotFoundError, ProcessLookupError):  # such as an autovacuum worker
+    except FileNotFoundError, ProcessLookupError:  # such as an autovacuum worker
         return 0
     return int(own) + sum(map(read_pss_kib, children.split()))
 

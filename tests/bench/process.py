@@ -20,7 +20,7 @@ def read_cpu_s(pid: int | str) -> float:
         own_ns = sum(int(path.read_text().split()[0]) for path in proc.glob("task/*/schedstat"))
         exited_ticks = sum(map(int, (proc / "stat").read_text().rpartition(")")[2].split()[13:15]))
         children = " ".join(path.read_text() for path in proc.glob("task/*/children")).split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0.0
     return own_ns / 1e9 + exited_ticks / os.sysconf("SC_CLK_TCK") + sum(map(read_cpu_s, children))
 

@@ -104,7 +104,7 @@ class Stand:
         self.topology.remove()
 
     @property
-    def client(self) -> "redis.Redis":
+    def client(self) -> redis.Redis:
         if self._client is None:
             raise UnavailableError("the server of the stand is not running")
         return self._client

@@ -40,7 +40,7 @@ def read_io(pid: int | str, counter: str) -> int:
     try:
         own = dict(line.split(": ") for line in (proc / "io").read_text().splitlines())
         children = " ".join(path.read_text() for path in proc.glob("task/*/children")).split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
     return int(own[counter]) + sum(read_io(child, counter) for child in children)
 

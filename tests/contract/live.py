@@ -52,11 +52,11 @@ class Live:
         kind = {"kind": "tamq", "repo": "shop", "socket": str(self.tamq.socket)}
         return {"a2a": {"runner": {**kind, "turn_timeout_s": 600, **runner}}}
 
-    async def open(self, house: Placed, mode: str = "answer") -> "subprocess.Popen[bytes]":
+    async def open(self, house: Placed, mode: str = "answer") -> subprocess.Popen[bytes]:
         """Another session; returns when it is registered."""
         return await asyncio.to_thread(self._open, house, mode)
 
-    def _open(self, house: Placed, mode: str) -> "subprocess.Popen[bytes]":
+    def _open(self, house: Placed, mode: str) -> subprocess.Popen[bytes]:
         log = self.folder / f"shown.{len(self.sessions)}"
         code = str(Path(live_session.__file__))
         program = [sys.executable, "-S", "-E", "-I", code, str(log), mode, sys.executable]
@@ -80,7 +80,7 @@ class Live:
         return {one["endpoint_id"] for one in self.tamq.endpoints}
 
     @staticmethod
-    def end(session: "subprocess.Popen[bytes]") -> None:
+    def end(session: subprocess.Popen[bytes]) -> None:
         """Its terminal, and the program in it."""
         if session.poll() is None:
             session.kill()

@@ -59,7 +59,7 @@ class Proxy(Relay):
         link = Link(self._judge, client, server)
         return link.requests(), link.replies()
 
-    def _judge(self, link: "Link", data: bytes) -> Cut | None:
+    def _judge(self, link: Link, data: bytes) -> Cut | None:
         if self._times <= 0 or self._needle is None or self._needle not in data:
             return None
         self._times -= 1

@@ -81,7 +81,7 @@ class Streams:
         """One command as the test-only admin."""
         return await self.deployment.ask(*(str(w) if isinstance(w, int) else w for w in words))
 
-    def client(self, login: Login, *, socket: Path | None = None) -> "redis.asyncio.Redis":
+    def client(self, login: Login, *, socket: Path | None = None) -> redis.asyncio.Redis:
         return client(
             socket or self.topology.redis_socket,
             login.username,

@@ -27,7 +27,7 @@ class Trials:
         for trial in trials:
             self._begin(trial)
 
-    def _begin(self, trial: Trial) -> "Future[Result]":
+    def _begin(self, trial: Trial) -> Future[Result]:
         if trial.name not in self._futures:
             kept = replace(trial, keep_in=trial.keep_in or KEEP_IN)
             self._futures[trial.name] = self._pool.submit(kept)

@@ -69,7 +69,7 @@ async def test_twenty_people_see_that_they_wait_and_all_finish(chain):
     tools = [f"tool{number}" for number in range(PEOPLE)]
     async with contextlib.AsyncExitStack() as stack:
         rooms = [await stack.enter_async_context(open_room(chain)) for _ in tools]
-        were_told = await asyncio.gather(*map(converse, rooms, tools))
+        were_told = await asyncio.gather(*map(converse, rooms, tools, strict=True))
     assert [chain.runs(tool) for tool in tools] == [1] * PEOPLE
     assert sum(were_told) == PEOPLE - AT_ONCE
 

@@ -57,7 +57,7 @@ class Session:
         fields = {"op": "register", "repos": ["shop"], "profile": "codex"}
         tamq.client.request({**fields, "terminal": address.as_dict(self.address)})
 
-    def __enter__(self) -> "Session":
+    def __enter__(self) -> Session:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -46,7 +46,7 @@ class Arm:
     victims: tuple[str, ...] = (SELF,)
 
     @classmethod
-    def parse(cls, text: str) -> "Arm":
+    def parse(cls, text: str) -> Arm:
         """Parse `POINT:N[=VICTIM[+VICTIM]]`, or raise ValueError."""
         where, _, victims = text.partition("=")
         point, _, nth = where.partition(":")
@@ -159,7 +159,7 @@ def alive(pid: int) -> bool:
     """Whether a process still executes (a zombie does not)."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return state not in {"Z", "X"}
 

@@ -37,7 +37,7 @@ class PgProxy(Relay):
         """
         self._needle, self._at_commit = needle, at_commit
 
-    def judge(self, link: "_Link", sql: str) -> bool:
+    def judge(self, link: _Link, sql: str) -> bool:
         if link.cut_commit and "COMMIT" in sql:
             self.cuts += 1
             return True

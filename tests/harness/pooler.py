@@ -80,7 +80,7 @@ class Pooler(Listener):
         finally:
             await lending.end()
 
-    async def lend(self, startup: bytes) -> "_Backend":
+    async def lend(self, startup: bytes) -> _Backend:
         return self.idle.pop() if self.idle else await _Backend.connect(self._server, startup)
 
 
@@ -95,7 +95,7 @@ class _Lending:
         self._rounds = 0  # round trips that await a response
         self._amid = False  # in the middle of a round trip
 
-    def begin(self, backend: "_Backend") -> None:
+    def begin(self, backend: _Backend) -> None:
         self.backend = backend
         self._replies = asyncio.get_running_loop().create_task(self._pass_on(backend))
 
@@ -105,7 +105,7 @@ class _Lending:
         self._rounds += not self._amid
         self.backend.writer.write(message)
 
-    async def _pass_on(self, backend: "_Backend") -> None:
+    async def _pass_on(self, backend: _Backend) -> None:
         with suppress(OSError, asyncio.IncompleteReadError):
             while True:
                 kind, message = await _message(backend.reader)
@@ -135,7 +135,7 @@ class _Backend:
         self.writer = writer
 
     @classmethod
-    async def connect(cls, server: Path, startup: bytes) -> "_Backend":
+    async def connect(cls, server: Path, startup: bytes) -> _Backend:
         made = cls(*await asyncio.open_unix_connection(str(server)))
         made.writer.write(startup)
         kind = b""

@@ -48,7 +48,7 @@ def _download(folder: Path) -> bool:
     return _run([*_APT, "download", "prometheus"], folder).returncode == 0
 
 
-def _run(argv: list[str], folder: Path) -> "subprocess.CompletedProcess[bytes]":
+def _run(argv: list[str], folder: Path) -> subprocess.CompletedProcess[bytes]:
     try:
         return subprocess.run(
             argv, cwd=folder, capture_output=True, timeout=FETCH_TIMEOUT_S, check=False

@@ -72,7 +72,7 @@ def test_bash_completes_a_programs_arguments() -> None:
     assert done.stdout.splitlines() == ["send serve setup", "claude-code", "doctor", ""]
 
 
-def test_completing_a_line_makes_no_environment(bare: "Bare") -> None:
+def test_completing_a_line_makes_no_environment(bare: Bare) -> None:
     bare.add("apt-get", "#!/bin/sh\nexit 1\n")
     status, err = bare.run(
         "tamq", _TAMQ_COMPLETE="bash_complete", COMP_WORDS="tamq s", COMP_CWORD="1"

@@ -27,7 +27,7 @@ def run(
     user: int | None = None,
     namespace: str = "",
     **more: str,
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """The script between a program and a systemd-run that say how they were called."""
     folder.chmod(0o755)
     for name, code in (("program", 0), ("systemd-run", status)):

@@ -68,7 +68,7 @@ def choose(
     known = cache / f"kvm-{_this_boot(boot_id)}"
     try:
         return Accel(known.read_text(encoding="ascii").strip())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         found = Accel.KVM if probe() else Accel.TCG
     cache.mkdir(parents=True, exist_ok=True)
     known.write_text(found.value, encoding="ascii")

@@ -79,7 +79,7 @@ class Host(Described):
     commands: dict[str, str] = Field(default_factory=dict)
     warnings: list[str] = Field(default_factory=list)
     pre_switch_checks: dict[str, str] = Field(default_factory=dict)
-    specialisations: dict[str, "Host"] = Field(default_factory=dict)
+    specialisations: dict[str, Host] = Field(default_factory=dict)
 
 
 @dataclass(frozen=True)

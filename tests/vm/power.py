@@ -16,7 +16,7 @@ from tests.vm.shell import Console, MachineError
 class Power(ABC):
     """A machine that runs until `process` ends. `errors` is the file of its standard error."""
 
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
     console: Console
 
     def __init__(self, errors: Path) -> None:

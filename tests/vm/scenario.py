@@ -83,7 +83,7 @@ def machine_files(path: Path) -> dict[str, Path]:
     return {MACHINE: path}
 
 
-def accel(scenario: "Scenario", built: Image) -> Accel:
+def accel(scenario: Scenario, built: Image) -> Accel:
     """What its machines run on; one is started to find out, once after each boot."""
     argv = probe_argv(built.kernel, built.initrd)
     found = Accel.CONTAINER if scenario.contained else choose(lambda: boots(argv), cache_folder())

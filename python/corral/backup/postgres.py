@@ -71,7 +71,7 @@ def restore(
 
 
 def _pipe_script(
-    into: Any, script: "subprocess.Popen[bytes]", extra_sql: bytes, *, replace: bool
+    into: Any, script: subprocess.Popen[bytes], extra_sql: bytes, *, replace: bool
 ) -> None:
     """Pipe the script to psql, and commit only if pg_restore produced all of it."""
     with into:
@@ -97,7 +97,7 @@ def _user_options(user: str) -> dict[str, Any]:
 
 def _start_tool(
     argv: list[str], source: Any, into: Any, stderr: Any = subprocess.DEVNULL, user: str = ""
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     try:
         as_user = _user_options(user) if user else {}
         return subprocess.Popen(

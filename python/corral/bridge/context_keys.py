@@ -48,7 +48,7 @@ class ContextKey(NamedTuple):
     branch: str = ""  # a `Task`, or set once no new message may continue it, as after `!new`
 
     @classmethod
-    def parse(cls, stored: str) -> "ContextKey":
+    def parse(cls, stored: str) -> ContextKey:
         place, _, branch = stored.partition("\n")
         room_id, _, rest = place.partition(" ")
         thread_root, _, user = rest.partition(" ")

@@ -29,7 +29,7 @@ class Attachment:
     encrypted: Mapping[str, Any] | None = field(default=None, hash=False, repr=False)
 
     @classmethod
-    def embed(cls, data: bytes, name: str, media_type: str) -> "Attachment":
+    def embed(cls, data: bytes, name: str, media_type: str) -> Attachment:
         """Return a file that is stored with its job, as a `data:` URI."""
         return cls(f"data:;base64,{base64.b64encode(data).decode()}", name, media_type, len(data))
 
@@ -95,7 +95,7 @@ class Mention:
     steers: bool = False  # it is meant for its sender's running turn
     # The text that was last parsed, and the result.
     last_parse: tuple[str, Parsed] | None = field(default=None, compare=False, repr=False)
-    unsent: tuple["Mention", ...] = ()  # of a retry: the messages that run after it
+    unsent: tuple[Mention, ...] = ()  # of a retry: the messages that run after it
     # Of a reply to a task's message: its row in `bridge_pulls` or `bridge_issues`.
     pull: str | None = None
     issue: str | None = None
@@ -137,7 +137,7 @@ class Cancel:
     target: str
     position: int
     by_power: bool = False
-    otherwise: "RoomNotice | None" = None
+    otherwise: RoomNotice | None = None
     ghost: str = ""  # set if intake chose the target: a redelivery must not choose another
     only_ghost: bool = False  # other agents that got the same message keep it
     whole_turn: bool = False  # also cancel the messages that wait to be merged with the target
@@ -189,7 +189,7 @@ class Edit:
     event_id: str
     mention: Mention  # has the original's event id
     sent_ms: int
-    otherwise: "RoomNotice | None" = None
+    otherwise: RoomNotice | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,7 +292,7 @@ class RoomNotice:
     any_agent: bool = False  # its message named none of the room's several agents
 
     @classmethod
-    def in_reply(cls, kind: str, message: Mention) -> "RoomNotice":
+    def in_reply(cls, kind: str, message: Mention) -> RoomNotice:
         """Return the notice that replies to a message. A message gets one from each agent."""
         return cls(
             notice_id=ids.room_notice("command", message.event_id, message.ghost),

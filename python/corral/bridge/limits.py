@@ -90,7 +90,7 @@ class AllowList:
     """Patterns with `*` wildcards, such as `@*:example.org`. An empty list allows everything."""
 
     patterns: tuple[str, ...] = ()
-    _compiled: "re.Pattern[str] | None" = field(init=False, repr=False, compare=False)
+    _compiled: re.Pattern[str] | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         parts = [".*".join(map(re.escape, pattern.split("*"))) for pattern in self.patterns]

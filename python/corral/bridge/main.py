@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from corral.bridge.settings import BridgeSettings
 
 
-def _load_settings() -> "BridgeSettings":
+def _load_settings() -> BridgeSettings:
     from corral.bridge.settings import BridgeSettings
     from corral.core.settings import load
 

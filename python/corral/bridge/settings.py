@@ -340,7 +340,7 @@ class BridgeSettings(ServiceSettings):
     def _check_time_zone(cls, value: str) -> str:
         try:
             load_zone(value)
-        except (ZoneInfoNotFoundError, ValueError, OSError):
+        except ZoneInfoNotFoundError, ValueError, OSError:
             raise ValueError("must be an IANA time zone, such as Europe/Berlin") from None
         return value
 

@@ -315,7 +315,7 @@ def parse_json(data: bytes) -> object:
     text = data.decode("utf-8-sig", errors="replace")
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

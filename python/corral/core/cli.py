@@ -76,7 +76,7 @@ class ProgramGroup(click.Group):
             else:
                 error.show()
             sys.exit(EXIT_USAGE)
-        except (click.Abort, KeyboardInterrupt):
+        except click.Abort, KeyboardInterrupt:
             click.echo(f"{self.program}: interrupted", err=True)
             sys.exit(EXIT_INTERRUPTED)
         except Exception as error:

@@ -142,7 +142,7 @@ class ControlServer:
                 await writer.drain()
                 writer.close()
                 await writer.wait_closed()
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             pass  # the client disconnected, or is not reading the response
         finally:
             writer.transport.abort()
@@ -263,7 +263,7 @@ def _read_line(connection: socket.socket, deadline: float) -> bytes:
 def _json_object(line: bytes) -> dict[str, object]:
     try:
         value = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise FrameError("a line must be JSON") from None
     if not isinstance(value, dict):
         raise FrameError("a line must be a JSON object")

@@ -42,13 +42,13 @@ class Metrics:
         self._namespace = namespace
         self._registry = prometheus_client.CollectorRegistry(auto_describe=True)
 
-    def counter(self, name: str, doc: str, labels: Sequence[str] = ()) -> "Counter":
+    def counter(self, name: str, doc: str, labels: Sequence[str] = ()) -> Counter:
         """Create a counter, exposed as `<namespace>_<name>_total`."""
         return self._client.Counter(
             name, doc, labels, namespace=self._namespace, registry=self._registry
         )
 
-    def gauge(self, name: str, doc: str, labels: Sequence[str] = ()) -> "Gauge":
+    def gauge(self, name: str, doc: str, labels: Sequence[str] = ()) -> Gauge:
         return self._client.Gauge(
             name, doc, labels, namespace=self._namespace, registry=self._registry
         )
@@ -59,7 +59,7 @@ class Metrics:
         doc: str,
         labels: Sequence[str] = (),
         buckets: Sequence[float] = SECONDS_BUCKETS,
-    ) -> "Histogram":
+    ) -> Histogram:
         """Create a histogram. Its name ends with the unit, as in `turn_seconds`."""
         return self._client.Histogram(
             name,

@@ -12,7 +12,7 @@ def as_object(value: object) -> dict[str, Any]:
 def parse_object(text: str) -> dict[str, Any]:
     try:
         return as_object(json.loads(text))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
 
 

@@ -383,6 +383,6 @@ def classify_id(text: str) -> str:
             pack_id(text.encode())
             return "entry"
         parse_turn_id(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return "message"
     return "turn"

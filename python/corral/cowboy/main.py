@@ -206,8 +206,8 @@ def runner(
 
 
 def _plan_sources(
-    agent: str, settings: "CowboySettings", inheritance: "Inheritance", clones_dir: str | None
-) -> "Mapping[str, Plan]":
+    agent: str, settings: CowboySettings, inheritance: Inheritance, clones_dir: str | None
+) -> Mapping[str, Plan]:
     from corral.cowboy.runner_plans import build_plans
 
     sources = settings.load_sources(agent)
@@ -399,7 +399,7 @@ def schema() -> None:
     click.echo(schema_text(), nl=False)
 
 
-def _list_requests(query: "Query") -> Mapping[str, Any]:
+def _list_requests(query: Query) -> Mapping[str, Any]:
     from corral.cowboy.cli.turns import list_requests
 
     return list_requests(query)

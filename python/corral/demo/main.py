@@ -522,7 +522,7 @@ def main(argv: Sequence[str]) -> int:
     except CorralError as error:
         print(f"demo: {error}", file=sys.stderr)
         return error.exit_code
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         print("interrupted: all processes are stopped", file=sys.stderr)
         return 130
     if settings.json:

@@ -37,7 +37,7 @@ def from_outbox(field: bytes) -> tuple[bytes, str]:
     """Return the valid attachments of a reply, and a note for the reader about any others."""
     try:
         items = json.loads(field or b"[]")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         items = None
     if not isinstance(items, list) or len(items) > COUNT_MAX:
         return b"", "The agent's attachments could not be read."

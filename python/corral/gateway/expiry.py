@@ -43,7 +43,7 @@ class SweepResult:
     stopping: int = 0  # overdue tasks that wait for cowboy's confirmation
     unconfirmed: int = 0  # of `ended`: an earlier sweep counted them as `stopping`
 
-    def __add__(self, other: "SweepResult") -> "SweepResult":
+    def __add__(self, other: SweepResult) -> SweepResult:
         return SweepResult(
             ended=self.ended + other.ended,
             cleared=self.cleared + other.cleared,

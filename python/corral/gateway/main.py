@@ -192,7 +192,7 @@ def backup(output: Output) -> None:
     output.show({"path": str(copy)}, str(copy))
 
 
-def _list_requests(query: "Query") -> dict[str, Any]:
+def _list_requests(query: Query) -> dict[str, Any]:
     from corral.core.settings import load
     from corral.gateway.settings import GatewaySettings
     from corral.gateway.status import list_requests

@@ -44,7 +44,7 @@ class Stream:
         return files.read_secret(self.password_file, PASSWORD_MAX_BYTES)
 
 
-async def connect(stream: Stream, *, timeout_s: float = ANSWER_TIMEOUT_S) -> "redis.asyncio.Redis":
+async def connect(stream: Stream, *, timeout_s: float = ANSWER_TIMEOUT_S) -> redis.asyncio.Redis:
     """Open a connection to the primary. Raises `RedisError`, `OSError` or `ConfigError`."""
     # The settings import this module, and `status` needs no Redis.
     from corral.core.redis import connection
@@ -53,7 +53,7 @@ async def connect(stream: Stream, *, timeout_s: float = ANSWER_TIMEOUT_S) -> "re
     return await connection.connect(login, timeout_s)
 
 
-async def run_command(client: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:
+async def run_command(client: redis.asyncio.Redis, *words: str | bytes | int) -> Any:
     """Run one command and return its response."""
     run = cast(Callable[..., Awaitable[Any]], client.execute_command)
     reply = await run(*words)

@@ -89,7 +89,7 @@ class Relay:
         raise AssertionError("the publisher and the reader never return")
 
     async def _run_with_retry(
-        self, role: str, work: Callable[["redis.asyncio.Redis"], Awaitable[NoReturn]]
+        self, role: str, work: Callable[[redis.asyncio.Redis], Awaitable[NoReturn]]
     ) -> NoReturn:
         while True:
             reraise_cancellation()
@@ -117,7 +117,7 @@ class Relay:
                 if client is not None:
                     await client.aclose()
 
-    async def _connect(self) -> "redis.asyncio.Redis":
+    async def _connect(self) -> redis.asyncio.Redis:
         return await connect(self._stream)
 
     def _record_success(self, role: str) -> None:
@@ -125,7 +125,7 @@ class Relay:
         self.trouble[role] = ""
         self._backoff[role].reset()
 
-    async def _publish(self, client: "redis.asyncio.Redis") -> NoReturn:
+    async def _publish(self, client: redis.asyncio.Redis) -> NoReturn:
         agent = self._stream.agent
         inbox = Inbox(client, self._stream)
         await inbox.attach(await self._gateway.unrecorded_keys(agent))
@@ -147,7 +147,7 @@ class Relay:
                 check_at_s = loop.time() + ROLLBACK_CHECK_S
             await self._publish_deliveries(inbox, taken)
 
-    async def _publish_deliveries(self, inbox: "Inbox", taken: Sequence[Delivery]) -> None:
+    async def _publish_deliveries(self, inbox: Inbox, taken: Sequence[Delivery]) -> None:
         for delivery in taken:
             entry_id = await inbox.add(delivery)
             crashpoint(crashpoints.ADDED)
@@ -155,7 +155,7 @@ class Relay:
             inbox.schedule_key_deletion(delivery.entry_key)
             self._record_success("publish")
 
-    async def _read(self, client: "redis.asyncio.Redis") -> NoReturn:
+    async def _read(self, client: redis.asyncio.Redis) -> NoReturn:
         """Create the group only if it is missing: a full Redis refuses XGROUP CREATE."""
         start = _PENDING_ENTRIES
         while True:
@@ -180,7 +180,7 @@ class Relay:
             self._record_success("read")
 
     async def _read_entries(
-        self, client: "redis.asyncio.Redis", start: str
+        self, client: redis.asyncio.Redis, start: str
     ) -> list[tuple[bytes, Mapping[bytes, bytes]]]:
         words = ("GROUP", GROUP, CONSUMER, "COUNT", self._read_count, "BLOCK", BLOCK_MS)
         try:
@@ -202,7 +202,7 @@ class Relay:
                 entries.append((outbox_id, fields or {}))  # a deleted entry has no fields
         return entries
 
-    async def _make_group(self, client: "redis.asyncio.Redis") -> None:
+    async def _make_group(self, client: redis.asyncio.Redis) -> None:
         try:
             await run_command(client, "XGROUP CREATE", self._stream.outbox, GROUP, "0", "MKSTREAM")
         except ResponseError as error:
@@ -213,7 +213,7 @@ class Relay:
 class Inbox:
     """Adds entries, each once, over one connection."""
 
-    def __init__(self, client: "redis.asyncio.Redis", stream: Stream) -> None:
+    def __init__(self, client: redis.asyncio.Redis, stream: Stream) -> None:
         self._client = client
         self._stream = stream
         self._replicas = ReplicaAck(stream.server)

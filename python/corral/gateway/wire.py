@@ -147,7 +147,7 @@ def parse_envelope(body: bytes) -> Envelope:
     """Parse a request body. Raises `ParseError` or `InvalidRequestError`."""
     try:
         call = a2a.parse_json(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ParseError("the body is not valid JSON") from None
     if not isinstance(call, dict) or call.get("jsonrpc") != "2.0":
         raise InvalidRequestError("not a JSON-RPC 2.0 request")
@@ -236,7 +236,7 @@ def _parse_schedule_context(
     part = {"data": {CONTEXT_KEY: metadata[CONTEXT_KEY]}}
     try:
         return attachments.from_parts([part], limits.attachments_max_bytes - len(attached))
-    except (AttachmentsTooLargeError, ContentTypeError):
+    except AttachmentsTooLargeError, ContentTypeError:
         return b""
 
 
@@ -305,7 +305,7 @@ def _parse_timestamp_ms(text: object) -> int:
     try:
         moment = datetime.fromisoformat(str(text))
         return round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise InvalidParamsError("statusTimestampAfter must be an ISO 8601 timestamp") from None
 
 

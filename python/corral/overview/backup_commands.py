@@ -135,12 +135,12 @@ def _choose_deployment(chosen: Path | None) -> Path | None:
         return None
 
 
-def _describe_gap(manifest: "Manifest") -> str:
+def _describe_gap(manifest: Manifest) -> str:
     count = len(manifest.missing)
     return f"lacks {count} unreadable {'path' if count == 1 else 'paths'}"
 
 
-def _report_outcome(deployment: Path, save: Callable[[], "Manifest"]) -> "Manifest":
+def _report_outcome(deployment: Path, save: Callable[[], Manifest]) -> Manifest:
     """Have the bridge tell the operator of a failure. On NixOS, the failed unit is reported."""
     from corral import programs
     from corral.overview.lines import Line

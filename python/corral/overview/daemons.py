@@ -26,7 +26,7 @@ def check_daemons(variables: Mapping[str, str], within_s: float) -> list[Line]:
             shown = subprocess.check_output(
                 argv, env=variables, stderr=subprocess.DEVNULL, timeout=within_s
             ).decode(errors="replace")
-        except (OSError, subprocess.SubprocessError):
+        except OSError, subprocess.SubprocessError:
             break  # the check of the units reports it
         unit = dict(row.split("=", 1) for row in shown.splitlines() if "=" in row)
         lines += _list_faults(agent, unit)

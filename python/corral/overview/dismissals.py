@@ -32,7 +32,7 @@ def read_dismissed(file: Path | None) -> Dismissed:
     try:
         stored = json.loads(file.read_bytes()) if file else {}
         return {service: [str(key) for key in keys] for service, keys in stored.items()}
-    except (OSError, ValueError, AttributeError, TypeError):
+    except OSError, ValueError, AttributeError, TypeError:
         return {}
 
 

@@ -38,7 +38,7 @@ def check_egress(variables: Mapping[str, str], within_s: float) -> list[Line]:
             return subprocess.check_output(
                 argv, env=variables, stderr=subprocess.DEVNULL, timeout=within_s
             ).decode(errors="replace")
-        except (OSError, subprocess.SubprocessError):
+        except OSError, subprocess.SubprocessError:
             return None
 
     lines = []

@@ -60,7 +60,7 @@ def _parse_time(name: str, text: str, now_ms: int) -> int:
         return max(now_ms - int(age[1]) * UNITS_S[age[2]] * 1000, 0)
     try:
         at_s = datetime.fromisoformat(text).timestamp()  # without a zone, it is local time
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise UsageError(
             f"{name} must be an age such as 30m, 12h or 7d, or a time such as 2026-01-31T22:00"
         ) from None

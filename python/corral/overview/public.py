@@ -90,7 +90,7 @@ def check_servers(
             timeout=within_s,
             check=False,
         ).stdout.split()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         states = []
     if len(states) != len(units):
         states = ["unknown"] * len(units)
@@ -182,7 +182,7 @@ def _request_value(connection: http.client.HTTPConnection, path: str, key: str) 
         if response.status != http.HTTPStatus.OK:
             raise http.client.HTTPException(f"HTTP {response.status}")
         return json.loads(response.read(RESPONSE_MAX_BYTES))[key]
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         raise http.client.HTTPException(f"the response is not JSON with `{key}`") from None
     finally:
         connection.close()

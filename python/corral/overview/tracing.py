@@ -225,7 +225,7 @@ def _read_agents(here: Sequence[Program], variables: Mapping[str, str]) -> dict[
         try:
             sources = json.loads(file.read_text(encoding="utf-8"))["sources"]
             wakers = [name for name, source in sources.items() if source["runner"]["kind"] == TAMQ]
-        except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        except OSError, ValueError, LookupError, TypeError, AttributeError:
             wakers = []  # `cowboy doctor` reports a broken file
         agents[file.parent.name] = wakers
     return agents

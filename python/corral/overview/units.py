@@ -27,7 +27,7 @@ def check_units(variables: Mapping[str, str], within_s: float) -> list[Line]:
             [*LIST, *OURS], env=variables, stderr=subprocess.DEVNULL, text=True, timeout=within_s
         )
         looping = find_looping(OURS, variables, within_s)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         text = "could not be checked: systemctl is not responding"
         return [Line("systemd", "units", "bad", text, "systemctl --failed", "units_unchecked")]
     lines = [_format_unit(row) for row in listed.splitlines() if row.split()[0] not in looping]

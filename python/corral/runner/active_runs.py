@@ -57,7 +57,7 @@ _log = logs.get("cowboy.runner")
 class _Entry:
     attempt: int
     source: str
-    run: "Run"
+    run: Run
     record: RunRecord
     since_s: float
 

@@ -157,7 +157,7 @@ def _run_node_version(node: str, search_path: str, _changed_ns: int) -> str | No
             stderr=subprocess.DEVNULL,
             timeout=NODE_TIMEOUT_S,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     match = re.match(f"v({_VERSION})", printed.decode(errors="replace"))
     return match[1] if match else None
@@ -191,7 +191,7 @@ def _find_package(word: str, search_path: str) -> Package | None:
 def _read_manifest(path: Path) -> Package | None:
     try:
         manifest = files.read_config(path) if path.is_file() else {}
-    except (OSError, CorralError):
+    except OSError, CorralError:
         return None
     version = re.match(_VERSION, str(manifest.get("version")))
     if version is None:

@@ -29,7 +29,7 @@ async def run_helper(module: str, request: bytes) -> bytes:
             PIDS.discard(child.pid)
 
 
-async def _exchange(child: "subprocess.Popen[bytes]", request: bytes) -> bytes:
+async def _exchange(child: subprocess.Popen[bytes], request: bytes) -> bytes:
     assert child.stdin is not None  # noqa: S101
     child.stdin.write(request)
     child.stdin.close()

@@ -86,7 +86,7 @@ class RunnerServer:
         if self._live is not None:
             self._live.send(event)
 
-    def activate(self, connection: "_Connection", ledger: str) -> None:
+    def activate(self, connection: _Connection, ledger: str) -> None:
         """Make this the live connection, close the previous one, and respond to the hello."""
         former = self._live
         self._live = connection
@@ -101,7 +101,7 @@ class RunnerServer:
         self._connections += 1
         return self._connections <= CONNECTIONS_MAX
 
-    def disconnect(self, connection: "_Connection") -> None:
+    def disconnect(self, connection: _Connection) -> None:
         self._connections -= 1
         if self._live is connection:
             self._live = None

@@ -106,7 +106,7 @@ class RefusedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    run: "Run"
+    run: Run
     record: RunRecord
 
 
@@ -185,7 +185,7 @@ class Starter:
         run = self._exec_runs.get(channel.session)
         return run is not None and run.result is None
 
-    def _create_pools(self) -> "dict[str, Pool]":
+    def _create_pools(self) -> dict[str, Pool]:
         plans = {source: plan for source, plan in self._plans.items() if isinstance(plan, AcpPlan)}
         if not plans or self._channels is None:
             return {}
@@ -242,7 +242,7 @@ class Starter:
             warnings += pool.projects.script_failures.list_warnings()
         return warnings
 
-    def _list_work(self) -> "list[Work]":
+    def _list_work(self) -> list[Work]:
         works: list[Work] = [run for run in self._programs if run.phase is RunPhase.RUNNING]
         for pool in self._pools.values():
             from corral.runner.runs.writing_work import list_work
@@ -250,7 +250,7 @@ class Starter:
             works += list_work(pool, self._acp_runs)
         return works
 
-    def open_desk(self, source: str) -> "dict[str, Handler]":
+    def open_desk(self, source: str) -> dict[str, Handler]:
         """Allow hand-offs for an ACP source, and return the handlers for the owner's commands."""
         if source not in self._pools or self._channels is None:
             return {}
@@ -468,7 +468,7 @@ class Starter:
 
     def _find_transcriber(
         self, plan: ExecPlan | AcpPlan, request: PrepareRequest
-    ) -> "Transcriber | None":
+    ) -> Transcriber | None:
         transcriber = self._transcribers.get(request.source)
         if transcriber is None:
             return None
@@ -477,7 +477,7 @@ class Starter:
 
     def _start_command(
         self, request: PrepareRequest, record: RunRecord, on_over: Callable[[], None]
-    ) -> "Run":
+    ) -> Run:
         pool = self._pools.get(request.source)
         if pool is None:
             raise RefusedError("channels_dir_unusable: not set")
@@ -494,7 +494,7 @@ class Starter:
             return HandoffRun(desk, request, on_over)
         return _reply_at_once(NO_HANDOFF, on_over)
 
-    def _start_query(self, request: PrepareRequest, on_over: Callable[[], None]) -> "Run | None":
+    def _start_query(self, request: PrepareRequest, on_over: Callable[[], None]) -> Run | None:
         """Return the run of a query about pull requests, issues or background work."""
         pool = self._pools.get(request.source)
         if pool is None or request.approval != STEER_ID:
@@ -556,7 +556,7 @@ class Starter:
         record: RunRecord,
         on_over: Callable[[], None],
         on_progress: Callable[[Progress], None],
-    ) -> "tuple[ExecRun | AcpRun, RunRecord]":
+    ) -> tuple[ExecRun | AcpRun, RunRecord]:
         if self._launcher.sandbox:
             self._launcher.sandbox.update_resolver()
         if isinstance(plan, ExecPlan):
@@ -586,7 +586,7 @@ class Starter:
         except CorralError as error:
             raise RefusedError(UNAVAILABLE) from error
 
-    def _pool_for(self, request: PrepareRequest) -> "Pool":
+    def _pool_for(self, request: PrepareRequest) -> Pool:
         """Return the source's pool if it accepts the request now. Raises `RefusedError`."""
         pool = self._pools.get(request.source)
         if pool is None:
@@ -596,7 +596,7 @@ class Starter:
         self._check_metadata(pool, request)
         return pool
 
-    def _check_metadata(self, pool: "Pool", request: PrepareRequest) -> None:
+    def _check_metadata(self, pool: Pool, request: PrepareRequest) -> None:
         """Validate now: after `go` it is too late to refuse."""
         agent_environment(pool.plan, self._agent, request, "")
         _ = request.attached  # raises if the attachments are malformed

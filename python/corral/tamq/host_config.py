@@ -47,7 +47,7 @@ def socket_of(user: str | None) -> Path | None:
         return None
     try:
         return Path(files.read_config(file)["socket"])
-    except (ConfigError, KeyError, TypeError):
+    except ConfigError, KeyError, TypeError:
         return None  # the service itself reports errors in its file
 
 

@@ -75,7 +75,7 @@ class Contender:
             stand.client.xgroup_create(stand.inbox, GROUP, "0")
 
     @contextlib.contextmanager
-    def running(self, stand: Stand) -> Iterator["subprocess.Popen[bytes]"]:
+    def running(self, stand: Stand) -> Iterator[subprocess.Popen[bytes]]:
         """The process, from its start to SIGKILL. An UnavailableError gets its last words."""
         log = stand.topology.log_dir / f"{self.name.replace(' ', '-')}.log"
         with log.open("ab") as out:

@@ -52,7 +52,7 @@ def parameters(value) -> list[str]:
         return []
     try:
         found = inspect.signature(value).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return []
     return [
         "*" * (one.kind is one.KEYWORD_ONLY) + one.name + "=" * (one.default is not one.empty)

@@ -402,7 +402,7 @@ async def test_a_busy_redis_spends_no_attempt(backend: Backend) -> None:
             assert house.ledger_rows("SELECT effect_attempts, ack_attempts FROM turns") == [(0, 1)]
 
 
-def for_ever(client: "redis.Redis") -> None:
+def for_ever(client: redis.Redis) -> None:
     """Keeps the server busy until somebody kills the script, or the client gives up."""
     with suppress(redis.RedisError):
         client.eval("while true do end", 0)

@@ -368,7 +368,7 @@ def tick(batch: Batch) -> Callable[[SourceLedger], None]:
     return run
 
 
-def child(path: Path, point: str = "", nth: int = 0) -> "subprocess.Popen[bytes]":
+def child(path: Path, point: str = "", nth: int = 0) -> subprocess.Popen[bytes]:
     search = os.pathsep.join([str(REPOSITORY / "python"), str(REPOSITORY)])
     return subprocess.Popen(
         [sys.executable, "-W", "error", "-m", __name__, str(path), point, str(nth)],

@@ -226,7 +226,7 @@ def type_the_commands(host: Host) -> None:
         "COWBOY_REDIS_PASSWORD_FILE": str(topology.credential_file(credential)),
     }
 
-    def cowboy(*args: str, stdin: bytes = b"") -> "subprocess.CompletedProcess[bytes]":
+    def cowboy(*args: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
         argv = [sys.executable, "-m", "corral.cowboy.main", *args]
         return subprocess.run(argv, input=stdin, env=environment, capture_output=True, check=False)
 

@@ -39,7 +39,7 @@ def environment(folder: Path, **changes: str) -> dict[str, str]:
     return base_environment() | given | changes
 
 
-async def start(given: Mapping[str, str], *words: str) -> "asyncio.subprocess.Process":
+async def start(given: Mapping[str, str], *words: str) -> asyncio.subprocess.Process:
     return await asyncio.create_subprocess_exec(
         sys.executable, "-P", "-m", "corral.gateway.main", *words,
         env=given, stderr=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.DEVNULL,

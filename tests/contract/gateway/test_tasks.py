@@ -155,7 +155,7 @@ async def test_pages(alone: Gateway) -> None:
 
 
 @pytest.fixture
-async def door(tmp_path: Path) -> AsyncIterator["Door"]:
+async def door(tmp_path: Path) -> AsyncIterator[Door]:
     limits = Limits(body_max_bytes=4096)
     async with Gateway(tmp_path / "gateway.db", limits=limits) as found:
         listener, _ = await asyncio.to_thread(sockets.listen, tmp_path / "s", "socket")

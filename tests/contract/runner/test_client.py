@@ -213,7 +213,7 @@ class Peer:
         self.connections = 0
         self._open = 0
 
-    async def __aenter__(self) -> "Peer":
+    async def __aenter__(self) -> Peer:
         self._server = await asyncio.start_unix_server(self._serve, self._path)
         return self
 

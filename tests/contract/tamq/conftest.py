@@ -18,7 +18,7 @@ async def service(tmp_path: Path) -> AsyncIterator[Service]:
 
 
 @pytest.fixture
-async def services(tmp_path: Path) -> AsyncIterator["Starter"]:
+async def services(tmp_path: Path) -> AsyncIterator[Starter]:
     """As `service`, with limits that the test chooses."""
     async with AsyncExitStack() as stack:
         yield Starter(tmp_path, stack)

@@ -195,7 +195,7 @@ class Process:
 
     def run(
         self, *arguments: str, stdin: bytes = b"", **environ: str
-    ) -> "subprocess.CompletedProcess[bytes]":
+    ) -> subprocess.CompletedProcess[bytes]:
         """One command."""
         return subprocess.run(
             self.argv(*arguments), env=self.environ | environ, input=stdin,

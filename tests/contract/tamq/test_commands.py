@@ -328,7 +328,7 @@ def test_a_session_of_tamq_run_says_what_keeps_messages_from_it(process: Process
     told = process.folder / "told"
     environ = process.environ | {"TAMQ_SOCKET": "r/tamq.sock", "TAMQ_PROFILES": str(own)}
 
-    def start(*options: str) -> "subprocess.Popen[bytes]":
+    def start(*options: str) -> subprocess.Popen[bytes]:
         with told.open("wb") as stderr:
             return subprocess.Popen(
                 process.argv("run", *options, "--", "cat"), env=environ, cwd=process.folder,

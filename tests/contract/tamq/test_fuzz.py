@@ -35,7 +35,7 @@ async def answer_to(service: Service, data: bytes) -> dict[str, object] | None:
         writer.write_eof()
         async with asyncio.timeout(60):
             line = await reader.readline()
-    except (BrokenPipeError, ConnectionResetError):
+    except BrokenPipeError, ConnectionResetError:
         return None
     finally:
         writer.close()

@@ -180,7 +180,7 @@ print(connection.makefile().read())
 """
 
 
-def _ask_as(path: Path, uid: int) -> "subprocess.CompletedProcess[bytes]":
+def _ask_as(path: Path, uid: int) -> subprocess.CompletedProcess[bytes]:
     """The interpreter starts as root, for its files may be nobody else's, and becomes the user."""
     argv = [sys.executable, "-I", "-c", ASK_AS, str(path), str(uid)]
     return subprocess.run(argv, capture_output=True, timeout=60, check=False)

@@ -76,7 +76,7 @@ class Place:
 
     def tamq(
         self, user: pwd.struct_passwd | None, *arguments: str
-    ) -> "subprocess.CompletedProcess[str]":
+    ) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             self.argv(user, "-m", "corral.tamq.main", *arguments), env=self.environ,
             capture_output=True, text=True, timeout=PATIENCE_S, check=False,

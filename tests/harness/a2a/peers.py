@@ -32,7 +32,7 @@ START_TIMEOUT_S = 60
 class Peer:
     """A running agent. `url` is for the bridge's configuration; SDK agents leave `log` empty."""
 
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
     place: Path
     log: Path
 
@@ -111,9 +111,7 @@ def _folder() -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def _running(
-    words: Sequence[str], place: Path, folder: Path
-) -> "Iterator[subprocess.Popen[bytes]]":
+def _running(words: Sequence[str], place: Path, folder: Path) -> Iterator[subprocess.Popen[bytes]]:
     log = folder / "out"
     with log.open("ab") as out:
         process = subprocess.Popen(

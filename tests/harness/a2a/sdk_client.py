@@ -207,7 +207,7 @@ async def tell(http: httpx.AsyncClient, url: str) -> dict[str, Any]:
     return found | await tell_more(http, card, talks)
 
 
-async def tell_more(http: httpx.AsyncClient, card: Any, talks: dict[str, "Talk"]) -> dict[str, Any]:
+async def tell_more(http: httpx.AsyncClient, card: Any, talks: dict[str, Talk]) -> dict[str, Any]:
     """Streams that end with a question or an error, histories, pages, and refusals."""
     blocking, polling, streaming = talks["blocking"], talks["polling"], talks["streaming"]
     found: dict[str, Any] = {}

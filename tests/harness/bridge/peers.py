@@ -314,7 +314,7 @@ class Rooms(Ghosts):
     problems: list[Any] = field(default_factory=list)
     faulty: set[str] = field(default_factory=set)  # ghosts that trigger an internal error
     uploads: int = 0
-    numbers: "itertools.count[int]" = field(default_factory=itertools.count)
+    numbers: itertools.count[int] = field(default_factory=itertools.count)
     sent: dict[tuple[str, str], str] = field(default_factory=dict)  # by room and transaction id
     timeline: dict[str, dict[str, Any]] = field(default_factory=dict)  # what `event` returns
     states: dict[tuple[str, str], Any] = field(default_factory=dict)  # by room and event type
@@ -468,7 +468,7 @@ class StubPeers:
                 answer = pickle.dumps(await getattr(getattr(self, side), method)(*args))
                 writer.write(len(answer).to_bytes(4, "big") + answer)
                 await writer.drain()
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()

@@ -63,7 +63,7 @@ class Note:
     text: str
     verdict: str = ""
     path: str = ""
-    review: "Note | None" = None
+    review: Note | None = None
     is_resolved: bool = False
     is_outdated: bool = False
     is_hidden: bool = False  # minimized on GitHub, internal on GitLab

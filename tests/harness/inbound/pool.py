@@ -21,7 +21,7 @@ class Pool:
         context = multiprocessing.get_context("spawn")
         self._executor = ProcessPoolExecutor(jobs, mp_context=context)
 
-    def submit(self, trial: Trial) -> "Future[Result]":
+    def submit(self, trial: Trial) -> Future[Result]:
         return self._executor.submit(run_blocking, trial)
 
     def run(self, trials: Iterable[Trial]) -> Iterator[Result]:
@@ -36,7 +36,7 @@ class Pool:
         for future in pending:
             yield future.result()
 
-    def __enter__(self) -> "Pool":
+    def __enter__(self) -> Pool:
         return self
 
     def __exit__(self, *exc: object) -> None:

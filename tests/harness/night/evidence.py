@@ -36,17 +36,17 @@ class Fact(NamedTuple):
 class Evidence(list[Fact]):
     """A night's facts, oldest first. Each selection is evidence again."""
 
-    def select(self, what: str, *subjects: str) -> "Evidence":
+    def select(self, what: str, *subjects: str) -> Evidence:
         facts = [fact for fact in self if fact.what == what]
         return Evidence(fact for fact in facts if not subjects or fact.subject in subjects)
 
-    def search(self, pattern: str) -> "Evidence":
+    def search(self, pattern: str) -> Evidence:
         return Evidence(post for post in self.select("posted") if re.search(pattern, post.text))
 
-    def after(self, at: float) -> "Evidence":
+    def after(self, at: float) -> Evidence:
         return Evidence(fact for fact in self if fact.at > at)
 
-    def before(self, at: float) -> "Evidence":
+    def before(self, at: float) -> Evidence:
         return Evidence(fact for fact in self if fact.at < at)
 
     @property

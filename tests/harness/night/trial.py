@@ -72,7 +72,7 @@ class Night:
         self._looked_at = 0.0  # when the latest look began
         self._fault = ""  # the latest that has failed a turn
 
-    async def play(self) -> "Night":
+    async def play(self) -> Night:
         try:
             await self._prepare()
             # All nights start their agents at once, so the first step takes longer than any other.

@@ -153,7 +153,7 @@ class Run:
         code, log = str(Path(ack_session.__file__)), str(self.folder / f"{name}.shown")
         return [sys.executable, "-S", "-E", "-I", code, log, str(self.socket), NEVER]
 
-    def _hosted(self) -> "subprocess.Popen[bytes]":
+    def _hosted(self) -> subprocess.Popen[bytes]:
         """Start `tamq run` without a user. It registers again after every service restart."""
         argv = [sys.executable, "-m", "corral.tamq.main", "run", "--repo", RUN]
         argv += ["--max-attempts", "9", "--", *self.program(RUN)]

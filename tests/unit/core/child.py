@@ -58,7 +58,7 @@ def run(
 
 
 @contextlib.contextmanager
-def start(scenario: str, *arguments: object) -> Iterator["subprocess.Popen[str]"]:
+def start(scenario: str, *arguments: object) -> Iterator[subprocess.Popen[str]]:
     """Start a scenario whose standard output the test reads; killed at the end if need be."""
     command = _command(scenario, arguments)
     with subprocess.Popen(command, env=_environ(), stdout=subprocess.PIPE, text=True) as process:

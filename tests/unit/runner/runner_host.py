@@ -81,7 +81,7 @@ class Daemon:
         self._events: list[Event] = []
         self.welcome: Welcome | None = None
 
-    def hello(self, ledger: str = LEDGER) -> "Daemon":
+    def hello(self, ledger: str = LEDGER) -> Daemon:
         self.send(Hello(protocol.PROTOCOL_VERSION, AGENT, ledger))
         self.welcome = self.expect(Welcome)
         return self

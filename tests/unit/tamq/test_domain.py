@@ -197,7 +197,7 @@ def test_random_transitions_keep_the_invariants(
         was = progress
         try:
             progress = take(step, was)
-        except (StaleError, TransitionError):
+        except StaleError, TransitionError:
             continue
         assert progress.state in TRANSITIONS[was.state] or progress is was
         assert progress is was or progress.generation == was.generation + 1

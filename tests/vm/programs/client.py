@@ -47,7 +47,7 @@ class DurableBoard(Board):
     """A board whose facts are on disk before anything follows from them."""
 
     @classmethod
-    def load(cls) -> "DurableBoard":
+    def load(cls) -> DurableBoard:
         board = cls()
         for fact in record.lines(record.SENT):
             Board.note_sent(board, TypeAdapter(Sent).validate_python(fact))

@@ -23,16 +23,16 @@ class Host:
     """This machine, for the senders and readers of the local deployment."""
 
     @property
-    def redis_socket(self) -> "Address":
+    def redis_socket(self) -> Address:
         return REDIS
 
-    def login(self, identity: str) -> "Login":
+    def login(self, identity: str) -> Login:
         from corral.local.servers.redis import Login
 
         secret = (SECRETS / f"redis-{identity}").read_text(encoding="utf-8").strip()
         return Login(identity, secret)
 
-    def source_login(self, agent: str, source: str) -> "Login":
+    def source_login(self, agent: str, source: str) -> Login:
         return self.login(f"source.{agent}.{source}")
 
 

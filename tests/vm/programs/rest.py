@@ -40,7 +40,7 @@ async def left(agent: str, source: str) -> Left:
         await connection.aclose()
 
 
-async def _group(connection: "redis.asyncio.Redis", inbox: str) -> dict[str, Any] | None:
+async def _group(connection: redis.asyncio.Redis, inbox: str) -> dict[str, Any] | None:
     try:
         groups: Any = await command(connection, "XINFO", "GROUPS", inbox)
     except redis.ResponseError:  # no such key: nothing was ever sent

@@ -22,7 +22,7 @@ class Address:
     fingerprint: bytes | None = None  # SHA-256 of the only certificate to accept
 
     @classmethod
-    def parse(cls, url: str) -> "Address":
+    def parse(cls, url: str) -> Address:
         """Parse `http://…`, `https://…` or `unix:/path/of/socket:/path/of/url` (percent-encoded).
 
         An `https:` URL may end in `#sha256=FINGERPRINT`. Raises `ConfigError` for any other form,
@@ -61,11 +61,11 @@ class Address:
     def url(self) -> str:
         return self.origin + self.path
 
-    def with_path(self, path: str) -> "Address":
+    def with_path(self, path: str) -> Address:
         """Another path of the same server."""
         return replace(self, path=path)
 
-    def resolve_link(self, named: str) -> "Address | None":
+    def resolve_link(self, named: str) -> Address | None:
         """Resolve a URL from this server's card. Return None if it points to another server.
 
         A card must not redirect the bearer token. An agent behind a socket is always reached over
@@ -73,7 +73,7 @@ class Address:
         """
         try:
             there = Address.parse(urllib.parse.urljoin(self.url, named))
-        except (ConfigError, ValueError):
+        except ConfigError, ValueError:
             return None
         if self.socket is not None or _same_server(self.origin, there.origin):
             return self.with_path(there.path)

@@ -156,7 +156,7 @@ def _inline_text(artifact: Artifact) -> str | None:
             pretty += piece
             if len(pretty) > INLINE_TEXT_MAX_BYTES:  # it becomes a file
                 break
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     # No line of JSON starts with a backtick, so the data cannot close the fence.
     return value if isinstance(value, str) else f"```json\n{pretty}\n```"

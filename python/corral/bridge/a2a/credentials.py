@@ -65,7 +65,7 @@ class Credentials:
                     needs_scopes = declared is None and target.oauth.scopes is None
                     return headers if needs_scopes and token.kind is Kind.AUTH else token
                 headers["Authorization"] = f"Bearer {token}"
-        except (ConfigError, files.FileError):
+        except ConfigError, files.FileError:
             return Fault(Kind.AUTH, "a2a_token_unreadable")
         return headers
 
@@ -101,7 +101,7 @@ class Credentials:
         agent = Address.parse(self._target.url)
         try:
             named = Address.parse(urllib.parse.urljoin(agent.url, declared.token_url))
-        except (ConfigError, ValueError):
+        except ConfigError, ValueError:
             return None
         if named.socket is not None or named.fingerprint:
             return None

@@ -26,7 +26,7 @@ class Version(StrEnum):
     V0_3 = "0.3"
 
     @property
-    def other(self) -> "Version":
+    def other(self) -> Version:
         return Version.V0_3 if self is Version.V1_0 else Version.V1_0
 
 

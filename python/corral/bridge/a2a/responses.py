@@ -57,7 +57,7 @@ def parse_body(body: bytes) -> Any:
     """Parse a JSON body. Raises `BadResponseError` if it is invalid or nested too deeply."""
     try:
         return a2a.parse_json(body.decode("utf-8-sig"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise BadResponseError("a2a_answer_not_json") from None
 
 

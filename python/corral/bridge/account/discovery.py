@@ -93,5 +93,5 @@ async def _fetch_json(http: aiohttp.ClientSession, url: URL) -> object:
             body += part
         try:
             return json.loads(body) if response.status == 200 else None
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None

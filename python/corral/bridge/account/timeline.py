@@ -58,7 +58,7 @@ class Span:
     received_s: float = field(default_factory=time.monotonic)
 
     @classmethod
-    def of(cls, row: Any, since: str | None, until: str, row_age_s: float = 0.0) -> "Span":
+    def of(cls, row: Any, since: str | None, until: str, row_age_s: float = 0.0) -> Span:
         return cls(
             since=since,
             until=until,

@@ -47,7 +47,7 @@ class Daemon:
         try:
             async with asyncio.timeout(probe.TIMEOUT_S):
                 self._faults = await self._request_faults()
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             text = "its cowboy daemon does not respond"
             return [*self._faults, fault(f"agent {self._agent}", "daemon_unreachable", text, _HINT)]
         return self._faults

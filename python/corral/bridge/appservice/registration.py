@@ -32,7 +32,7 @@ class Registration:
     hs_token: str = field(repr=False)
 
 
-def from_settings(settings: "BridgeSettings") -> Registration:
+def from_settings(settings: BridgeSettings) -> Registration:
     """Build the registration from the settings."""
     if settings.has_accounts:
         raise ConfigError("agents with accounts need no registration")

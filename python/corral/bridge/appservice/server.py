@@ -455,7 +455,7 @@ def _transaction_id(txn_id: str) -> str:
 def _parse_events(body: bytes) -> list[Any]:
     try:
         content = _parse_json(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _Refused(400, "M_NOT_JSON", "the body is not JSON") from None
     received = content.get("events") if isinstance(content, dict) else None
     if not isinstance(received, list):
@@ -466,7 +466,7 @@ def _parse_events(body: bytes) -> list[Any]:
 def _parse_json(body: bytes) -> Any:
     try:
         return json.loads(body)
-    except (json.JSONDecodeError, UnicodeDecodeError):
+    except json.JSONDecodeError, UnicodeDecodeError:
         raise
     except ValueError:
         # A number with thousands of digits in one event must not fail the transaction.

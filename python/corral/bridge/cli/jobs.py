@@ -17,7 +17,7 @@ LIST_MAX: Final = 1_000
 SHORT: Final = ("job_id", "state", "reason", "ghost", "room_id")
 
 
-def load_settings() -> "BridgeSettings":
+def load_settings() -> BridgeSettings:
     from corral.bridge.settings import BridgeSettings
     from corral.core.settings import load
 
@@ -25,7 +25,7 @@ def load_settings() -> "BridgeSettings":
 
 
 def with_ledger[T](
-    work: Callable[[Any], Awaitable[T]], settings: "BridgeSettings | None" = None
+    work: Callable[[Any], Awaitable[T]], settings: BridgeSettings | None = None
 ) -> T:
     """Run `work` on the configured ledger."""
     import asyncio
@@ -134,7 +134,7 @@ def explain(output: Output, any_id: str) -> None:
     output.show(fields, "\n".join(lines))
 
 
-def list_requests(query: "Query") -> dict[str, Any]:
+def list_requests(query: Query) -> dict[str, Any]:
     from corral.bridge.ledger import listing
 
     settings = load_settings()

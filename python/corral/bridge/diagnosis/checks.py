@@ -303,7 +303,7 @@ def check_sharing(agent: str, *allow_lists: Sequence[str]) -> Iterator[Finding]:
         yield warning(f"agent {agent}", "agent_shared", text, hint)
 
 
-def check_agent(found: "Examination") -> Iterator[Finding]:
+def check_agent(found: Examination) -> Iterator[Finding]:
     check = f"agent {found.agent}"
     for finding in found.findings:
         yield Finding(check, finding.level, finding.code, finding.text, finding.hint)

@@ -33,7 +33,7 @@ def decrypt(data: bytes, file: Mapping[str, Any]) -> bytes:
         iv = from_base64(file["iv"])
         expected = from_base64(file["hashes"]["sha256"])
         algorithm = file["key"]["alg"]
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         raise ValueError("the attachment's key, iv or hash is missing") from None
     if algorithm != "A256CTR" or len(key) != 32 or len(iv) != 16:
         raise ValueError("the attachment is not encrypted with AES-256-CTR")

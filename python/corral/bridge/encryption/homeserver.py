@@ -51,7 +51,7 @@ class KeyClient:
         )
         return response
 
-    async def as_device(self, device_id: str) -> "KeyClient":
+    async def as_device(self, device_id: str) -> KeyClient:
         """Create the device if necessary, and return a client that acts as it."""
         client = KeyClient(self._connect, self._token, self.user_id)
         client._identity["device_id"] = device_id

@@ -55,7 +55,7 @@ def _encode(value: Mapping[str, Any]) -> bytes:
 def _decode(plaintext: bytes) -> Json:
     try:
         return section(json.loads(plaintext))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ValueError("the plaintext is not JSON") from None
 
 
@@ -81,7 +81,7 @@ def verify_signature(value: Json, user_id: str, key_name: str, public_key: str) 
     try:
         signature = read_identifier(section(value, "signatures", user_id), f"ed25519:{key_name}")
         _verify(public_key, _canonical_json(value), signature)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

@@ -93,7 +93,7 @@ class KeyStore:
     @contextlib.asynccontextmanager
     async def lock_device(
         self, known: DeviceState, *, owner: bool
-    ) -> AsyncIterator[tuple["KeyStore", DeviceState]]:
+    ) -> AsyncIterator[tuple[KeyStore, DeviceState]]:
         """Lock the device and yield its current state, which is saved when the block ends.
 
         Raises `FencedError` if the stored device is another one than `known`, is older, or (with

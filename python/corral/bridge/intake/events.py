@@ -131,7 +131,7 @@ def extract_invites(events: Sequence[Any], users: Users) -> list[Invite]:
 
 def digest_events(events: Sequence[Any]) -> tuple[EventDigest, ...]:
     """Digest each event without `unsigned` and timestamps, which change between retries."""
-    return tuple(map(_digest, events, range(len(events))))
+    return tuple(map(_digest, events, range(len(events)), strict=True))
 
 
 def _digest(event: Any, position: int) -> EventDigest:

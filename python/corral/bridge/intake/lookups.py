@@ -38,7 +38,7 @@ class Lookups:
         self._failures: defaultdict[tuple[str, str], int] = defaultdict(int)
         self._skipped: set[tuple[str, str]] = set()
 
-    def for_transaction(self) -> "Lookups":
+    def for_transaction(self) -> Lookups:
         """Return lookups that share the failure counts, and have not given up on any room."""
         scoped = Lookups(self._client, self.directory, self._store)
         scoped._failures = self._failures

@@ -58,7 +58,7 @@ class Ghosts:
     names: Mapping[str, str] = field(default_factory=dict)  # agent's key to display name
 
     @classmethod
-    def of(cls, server_name: str, localparts: Mapping[str, str]) -> "Ghosts":
+    def of(cls, server_name: str, localparts: Mapping[str, str]) -> Ghosts:
         """Build from a mapping of localparts to agents' keys."""
         users = {f"@{local}:{server_name}": key for local, key in localparts.items()}
         return cls(server_name, users)
@@ -298,7 +298,7 @@ def _strip_mentions(
 ) -> str:
     """Remove mentions at the start and end. One inside a sentence is part of that sentence."""
 
-    def shortened(link: "re.Match[str]") -> str:
+    def shortened(link: re.Match[str]) -> str:
         user = _user_of(link[2])
         return user.partition(":")[0] if user and user in users else link[0]
 

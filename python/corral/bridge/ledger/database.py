@@ -98,7 +98,7 @@ def _options(target: Target) -> dict[str, Any]:
     }
 
 
-async def connect(target: Target) -> "asyncpg.Connection[asyncpg.Record]":
+async def connect(target: Target) -> asyncpg.Connection[asyncpg.Record]:
     """Open a connection to the primary. Raises `LedgerError`."""
     with faults_named():
         return await connect_primary(**_options(target))
@@ -159,7 +159,7 @@ class Ledger:
         self._pool.terminate()
 
     @contextlib.asynccontextmanager
-    async def connection(self) -> AsyncIterator["asyncpg.Connection[asyncpg.Record]"]:
+    async def connection(self) -> AsyncIterator[asyncpg.Connection[asyncpg.Record]]:
         """Borrow a connection. It is terminated if the block raises."""
         with faults_named():
             borrowed = await self._acquire()
@@ -171,7 +171,7 @@ class Ledger:
             finally:
                 await self._pool.release(borrowed, timeout=CONNECT_TIMEOUT_S)
 
-    async def _acquire(self) -> "asyncpg.pool.PoolConnectionProxy[asyncpg.Record]":
+    async def _acquire(self) -> asyncpg.pool.PoolConnectionProxy[asyncpg.Record]:
         """Open one connection at a time. Most callers of a burst then find a free one."""
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             if self._pool.get_idle_size():
@@ -204,7 +204,7 @@ async def _keep(connection: Connection) -> None:
 @contextlib.asynccontextmanager
 async def connection(
     target: Target,
-) -> AsyncIterator["asyncpg.Connection[asyncpg.Record]"]:
+) -> AsyncIterator[asyncpg.Connection[asyncpg.Record]]:
     """Open a connection outside the pool, and close it when the block ends."""
     opened = await connect(target)
     try:
@@ -213,7 +213,7 @@ async def connection(
         await close(opened)
 
 
-async def close(made: "asyncpg.Connection[asyncpg.Record]") -> None:
+async def close(made: asyncpg.Connection[asyncpg.Record]) -> None:
     """Close the connection, or terminate it if the server does not respond."""
     try:
         async with asyncio.timeout(_CLOSE_TIMEOUT_S):
@@ -222,7 +222,7 @@ async def close(made: "asyncpg.Connection[asyncpg.Record]") -> None:
         made.terminate()
 
 
-async def migrate(connection: "asyncpg.Connection[asyncpg.Record]") -> int:
+async def migrate(connection: asyncpg.Connection[asyncpg.Record]) -> int:
     """Apply the missing migrations and return their number. Safe to run concurrently.
 
     Raises `ForeignDatabaseError` for an incompatible ledger. A newer but compatible schema is used
@@ -241,7 +241,7 @@ async def migrate(connection: "asyncpg.Connection[asyncpg.Record]") -> int:
     return max(0, len(known) - done)
 
 
-async def check(connection: "asyncpg.Connection[asyncpg.Record]") -> None:
+async def check(connection: asyncpg.Connection[asyncpg.Record]) -> None:
     """Raise `ForeignDatabaseError` unless this release can use the schema without migrating."""
     known = KNOWN
     with faults_named():
@@ -254,7 +254,7 @@ async def check(connection: "asyncpg.Connection[asyncpg.Record]") -> None:
 
 
 async def _applied(
-    connection: "asyncpg.Connection[asyncpg.Record]", known: list[str], *, create: bool
+    connection: asyncpg.Connection[asyncpg.Record], known: list[str], *, create: bool
 ) -> int:
     """Return the number of applied migrations. Raises `ForeignDatabaseError`."""
     exists = await connection.fetchrow(SQL["exists"])

@@ -70,7 +70,7 @@ class IssueTask:
     pull_url: str | None
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "IssueTask":
+    def of(cls, row: Mapping[str, Any]) -> IssueTask:
         return cls(**{column.name: row[column.name] for column in fields(cls)})
 
 

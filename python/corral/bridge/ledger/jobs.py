@@ -124,7 +124,7 @@ class Job:
     issue: str | None = None  # the task in whose conversation it runs; see `ledger.issues`
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "Job":
+    def of(cls, row: Mapping[str, Any]) -> Job:
         ended = row.get("reply_pending_at")
         converted = {
             "state": State(row["state"]),
@@ -200,7 +200,7 @@ class Control:
     source_event: str | None = None
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "Control":
+    def of(cls, row: Mapping[str, Any]) -> Control:
         values = _pick_fields(cls, row)
         values.update(kind=ControlKind(row["kind"]), state=ControlState(row["state"]))
         return cls(**values)

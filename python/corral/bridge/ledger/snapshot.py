@@ -72,7 +72,7 @@ class OpenJob:
     follow_ups: Sequence[str] = ()  # messages that have joined this waiting retry unannounced
 
     @classmethod
-    def of(cls, fields: Mapping[str, Any]) -> "OpenJob":
+    def of(cls, fields: Mapping[str, Any]) -> OpenJob:
         job = cls(**{name: fields[name] for name in cls.__slots__ if name in fields})
         job.state = State(job.state)
         job.ours = tuple(event_id for event_id in job.ours or () if event_id)
@@ -131,7 +131,7 @@ class LedgerSnapshot:
     connected_s: float = math.inf  # an older message may have waited out an outage
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "LedgerSnapshot":
+    def of(cls, row: Mapping[str, Any]) -> LedgerSnapshot:
         jobs = json.loads(row["jobs"]) if row["jobs"] else []
         return cls(
             admissions=row["admissions"],

@@ -16,7 +16,7 @@ TYPING_REFRESH_S: Final = 20
 class Activity:
     """Sends in background tasks; `close` cancels them."""
 
-    def __init__(self, client: "MatrixRooms") -> None:
+    def __init__(self, client: MatrixRooms) -> None:
         self._client = client
         self._tasks: set[asyncio.Task[None]] = set()
         self._unread: dict[tuple[str, str], str] = {}

@@ -222,7 +222,7 @@ async def _read_limited(response: ClientResponse, max_bytes: int) -> bytes:
 def _parse_object(raw: bytes) -> dict[str, Any] | None:
     try:
         answer = json.loads(raw)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return answer if isinstance(answer, dict) else None
 

@@ -62,7 +62,7 @@ class Room:
 class RoomDirectory:
     """Room state as the ghosts see it."""
 
-    def __init__(self, client: "MatrixRooms") -> None:
+    def __init__(self, client: MatrixRooms) -> None:
         self._client = client
         self._ghosts = {client.user_id(ghost): ghost for ghost in client.options.ghosts}
         self._cache: RoomCache[Room] = RoomCache(ROOMS_MAX)

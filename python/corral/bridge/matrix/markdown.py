@@ -45,12 +45,12 @@ class Fence(NamedTuple):
 
 
 @functools.cache
-def _parser(*, inline: bool) -> "MarkdownIt":
+def _parser(*, inline: bool) -> MarkdownIt:
     from markdown_it import MarkdownIt
     from markdown_it.parser_inline import ParserInline
 
     class InlineParser(ParserInline):
-        def skipToken(self, state: "StateInline") -> None:  # noqa: N802
+        def skipToken(self, state: StateInline) -> None:  # noqa: N802
             _charge_inline(state, silent=True)  # a cached look-ahead runs no rule
             super().skipToken(state)
 
@@ -79,7 +79,7 @@ def _parser(*, inline: bool) -> "MarkdownIt":
     return parser
 
 
-def _parse_break_tag(state: "StateInline", silent: bool) -> bool:
+def _parse_break_tag(state: StateInline, silent: bool) -> bool:
     """As a rule of its own, it sees no tag that is escaped or in code."""
     tag = _BREAK.match(state.src, state.pos, state.posMax)
     if tag is None:
@@ -90,21 +90,21 @@ def _parse_break_tag(state: "StateInline", silent: bool) -> bool:
     return True
 
 
-def _settle_break_tags(blocks: list["Token"]) -> None:
+def _settle_break_tags(blocks: list[Token]) -> None:
     for opening, block in itertools.pairwise(blocks):
         for token in block.children or ():
             if token.type == "break_tag":
                 token.type = "hardbreak" if opening.type in ("td_open", "th_open") else "text"
 
 
-def _charge_block(state: "StateBlock", _start: int, _end: int, _silent: bool) -> bool:
+def _charge_block(state: StateBlock, _start: int, _end: int, _silent: bool) -> bool:
     """Tokens count too: a table's row gets a cell for each column, however short it is."""
     state.env["budget"].spend(1 + len(state.tokens) - state.env.get("charged", 0))
     state.env["charged"] = len(state.tokens)
     return False
 
 
-def _charge_inline(state: "StateInline", silent: bool) -> bool:
+def _charge_inline(state: StateInline, silent: bool) -> bool:
     """A step takes one mark, or a whole run of delimiters with a token for each."""
     run = None if silent else _DELIMITERS.match(state.src, state.pos)
     state.env["budget"].spend(len(run[0]) if run else 1)
@@ -113,7 +113,7 @@ def _charge_inline(state: "StateInline", silent: bool) -> bool:
     return False
 
 
-def _tokenize(text: str, budget: RenderBudget, *, inline: bool = True) -> list["Token"]:
+def _tokenize(text: str, budget: RenderBudget, *, inline: bool = True) -> list[Token]:
     budget.spend(text.count("\n"))
     return _parser(inline=inline).parse(text, {"budget": budget})
 
@@ -152,7 +152,7 @@ def render_html(text: str, budget: RenderBudget) -> str | None:
     return rendered.replace("</thead></table>", "</thead><tbody></tbody></table>")
 
 
-def _parse(text: str, budget: RenderBudget) -> list["Token"]:
+def _parse(text: str, budget: RenderBudget) -> list[Token]:
     """Parse, after escaping what the parser would drop: surplus cells and meaningful markers."""
     blocks = _tokenize(text, budget)
     lines = re.split(r"\r\n?|\n", text)
@@ -189,7 +189,7 @@ def _inner_pipes(row: str) -> list[int]:
     return [pipe.start() for pipe in _PIPE.finditer(row, start + 1, end - 1)]
 
 
-def _restrict_markup(token: "Token") -> None:
+def _restrict_markup(token: Token) -> None:
     """Rewrite a token in place, so that it renders as HTML that Matrix allows."""
     if token.type == "image":
         source = str(token.attrs["src"])

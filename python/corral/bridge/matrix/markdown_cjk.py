@@ -24,7 +24,7 @@ _OPENING: Final = ("Ps", "Pi")
 _CLOSING: Final = ("Pe", "Pf")
 
 
-def parse_bold_mark(state: "StateInline", silent: bool) -> bool:
+def parse_bold_mark(state: StateInline, silent: bool) -> bool:
     """Run the parser's own rule, and then let the mark open or close in more places."""
     from markdown_it.rules_inline import emphasis
 

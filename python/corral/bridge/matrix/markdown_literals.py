@@ -39,7 +39,7 @@ _ENDS_OPERAND: Final = re.compile(rf"(?:{_WORD}|[)\]\\])\Z")
 _STARTS_OPERAND: Final = re.compile(rf"\.?{_WORD}")
 
 
-def parse_inline_maths(state: "StateInline", silent: bool) -> bool:
+def parse_inline_maths(state: StateInline, silent: bool) -> bool:
     """A markdown-it rule: True if it consumed a formula. With `silent`, it adds no token."""
     match = INLINE_MATHS.match(state.src, state.pos, state.posMax)
     if match is None:
@@ -56,7 +56,7 @@ def parse_inline_maths(state: "StateInline", silent: bool) -> bool:
     return True
 
 
-def parse_block_maths(state: "StateBlock", start: int, end: int, silent: bool) -> bool:
+def parse_block_maths(state: StateBlock, start: int, end: int, silent: bool) -> bool:
     """Lines from `$$` to `$$`, or from `\\[` to `\\]`."""
 
     def read(line: int) -> str:
@@ -80,7 +80,7 @@ def parse_block_maths(state: "StateBlock", start: int, end: int, silent: bool) -
     return True
 
 
-def keep_backslash(state: "StateInline", silent: bool) -> bool:
+def keep_backslash(state: StateInline, silent: bool) -> bool:
     """A backslash escapes only Markdown's own characters, and nothing in a path or pattern."""
     text = state.src
     at = state.pos
@@ -97,7 +97,7 @@ def keep_backslash(state: "StateInline", silent: bool) -> bool:
     return True
 
 
-def escape_markers(blocks: list["Token"], lines: list[str]) -> list[str]:
+def escape_markers(blocks: list[Token], lines: list[str]) -> list[str]:
     """Return the lines, with the list markers escaped that are operators or meaningful numbers."""
     escaped = list(lines)
     lists: list[list[Token]] = []  # the items so far of each open list
@@ -112,7 +112,7 @@ def escape_markers(blocks: list["Token"], lines: list[str]) -> list[str]:
     return escaped
 
 
-def _find_false_items(items: list["Token"], lines: list[str]) -> list[int]:
+def _find_false_items(items: list[Token], lines: list[str]) -> list[int]:
     """Return the line numbers of the items whose markers must stay text."""
     rows = [item.map[0] for item in items if item.map]
     if items[0].info:  # a client numbers the items itself
@@ -128,7 +128,7 @@ def _find_false_items(items: list["Token"], lines: list[str]) -> list[int]:
     return [row for row in rows if _CRONTAB.match(lines[row])]
 
 
-def keep_operators(tokens: list["Token"]) -> None:
+def keep_operators(tokens: list[Token]) -> None:
     """Turn emphasis back into text where its marks belong to an expression or a name."""
     opened: list[int] = []
     for index, token in enumerate(tokens):
@@ -149,7 +149,7 @@ def keep_operators(tokens: list["Token"]) -> None:
                     mark.content = mark.markup
 
 
-def _text_at(tokens: list["Token"], index: int, step: int) -> str:
+def _text_at(tokens: list[Token], index: int, step: int) -> str:
     """The text next to a mark, past any adjacent marks."""
     index += step
     while 0 <= index < len(tokens):

@@ -25,7 +25,7 @@ class Post(NamedTuple):
     moved_from: tuple[str, str] | None = None  # the upgraded room, and the asker
 
 
-async def send_once(client: "MatrixRooms", post: Post, age_s: float | None) -> Sent | Problem:
+async def send_once(client: MatrixRooms, post: Post, age_s: float | None) -> Sent | Problem:
     """Send the event, unless an attempt in the last `age_s` seconds did. None: there was none."""
     if age_s is not None:
         earlier = await find_sent(client, post.ghost, post.room_id, post.txn_id, age_s)
@@ -39,7 +39,7 @@ async def send_once(client: "MatrixRooms", post: Post, age_s: float | None) -> S
 
 
 async def find_sent(
-    client: "MatrixRooms", ghost: str, room_id: str, txn_id: str, age_s: float
+    client: MatrixRooms, ghost: str, room_id: str, txn_id: str, age_s: float
 ) -> Sent | Problem | None:
     """Return the event if it was sent in the last `age_s` seconds, or None if it must be sent.
 

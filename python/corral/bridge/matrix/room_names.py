@@ -15,7 +15,7 @@ _NAMING: Final = {"m.room.name": "name", "m.room.canonical_alias": "alias"}
 
 
 class RoomNames:
-    def __init__(self, client: "MatrixRooms") -> None:
+    def __init__(self, client: MatrixRooms) -> None:
         self._client = client
         self._cache: RoomCache[str | Forbidden] = RoomCache(NAMES_MAX)
 

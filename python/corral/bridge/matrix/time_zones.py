@@ -20,7 +20,7 @@ NAME_MAX_CHARS: Final = 64
 class TimeZones:
     """If a profile cannot be read, its last known zone stays."""
 
-    def __init__(self, client: "MatrixRooms") -> None:
+    def __init__(self, client: MatrixRooms) -> None:
         self._client = client
         self._known: dict[str, tuple[float, str | None]] = {}  # when it was read, and the zone
 

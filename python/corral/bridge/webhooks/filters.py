@@ -12,7 +12,7 @@ def parse_payload(payload: str) -> Any:
     """Return the payload's JSON value, or None if it has none."""
     try:
         return json.loads(payload, parse_int=Decimal)  # an `int` has a limit on its digits
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

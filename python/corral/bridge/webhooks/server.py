@@ -57,7 +57,7 @@ _BODY_ERRORS: Final = {400: Result.BAD_BODY, 408: Result.UPLOAD_STALLED, 413: Re
 _log = logs.get("bridge.webhooks")
 
 
-def make_counter(metrics: Metrics, hooks: Iterable[str]) -> "Counter":
+def make_counter(metrics: Metrics, hooks: Iterable[str]) -> Counter:
     counter = metrics.counter(
         "webhook_deliveries", "Webhook requests by result", ["hook", "result"]
     )
@@ -128,7 +128,7 @@ class WebhookServer:
             receipt = await self._receive(hook, request)
         except BodyError as error:
             receipt = Receipt(_BODY_ERRORS.get(error.status, Result.UNAVAILABLE))
-        except (LedgerError, TimeoutError):
+        except LedgerError, TimeoutError:
             receipt = Receipt(Result.UNAVAILABLE)
         except Exception as error:
             _log.error("internal error", hook=hook.name, **logs.fault(error))

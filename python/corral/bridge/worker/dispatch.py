@@ -75,5 +75,5 @@ async def _handle_internal_error(run: JobRun, kind: str) -> None:
             await run.lease.finish()
             return
         await run.lease.release(0.0)
-    except (Released, LeaseLostError, LedgerError):
+    except Released, LeaseLostError, LedgerError:
         return

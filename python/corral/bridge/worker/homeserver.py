@@ -15,7 +15,7 @@ if TYPE_CHECKING:  # mautrix is slow to import
 
 @dataclass(frozen=True, slots=True)
 class Homeserver:
-    client: "MatrixRooms"
+    client: MatrixRooms
     directory: RoomDirectory
     activity: Activity
     rules: RoomRules
@@ -31,7 +31,7 @@ class Homeserver:
         """Whether progress may be posted without delaying an answer."""
         return not self.rules.has_accounts or self.client.has_spare_rate(ghost)
 
-    def find_account(self, ghost: str) -> "Account | None":
+    def find_account(self, ghost: str) -> Account | None:
         """Return the agent's ordinary Matrix account, if it has one."""
         account = self.client.options.accounts.get(ghost) if self.rules.has_accounts else None
         return cast("Account | None", account)

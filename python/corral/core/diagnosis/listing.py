@@ -124,7 +124,7 @@ class Query:
 
 
 async def read_requests(
-    reader: "SqliteReader", sql: Mapping[str, str], query: Query, ledger: str, **more: object
+    reader: SqliteReader, sql: Mapping[str, str], query: Query, ledger: str, **more: object
 ) -> dict[str, Any]:
     """Answer `query` from a service's statements `requests`, `extent` and `time_of_row`.
 
@@ -170,7 +170,7 @@ async def read_requests(
     return {"rows": [_to_json(row) for row in await fetch("page")], **total}
 
 
-async def _find_row(reader: "SqliteReader", sql: Mapping[str, str], at_ms: int, last: int) -> int:
+async def _find_row(reader: SqliteReader, sql: Mapping[str, str], at_ms: int, last: int) -> int:
     """Find the first row from `at_ms` on, by bisection: an index on time would slow every write."""
     if not at_ms:
         return 0

@@ -64,5 +64,5 @@ def _is_allowed(words: object, allowed: Sequence[list[str]]) -> bool:
 def _parse_json(text: str) -> Any:
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None

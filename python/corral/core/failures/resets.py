@@ -37,7 +37,7 @@ def read_reset(epoch_s: object, error: str, time_zone: str, now: datetime) -> da
         zone = find_zone(match["zone"]) if match["zone"] else _load_zone(time_zone)
         # The parser takes only named zones, so it gets the local clock's time as UTC.
         _, clock = parse_whole(when, earliest.astimezone(zone).replace(tzinfo=UTC), "UTC")
-    except (RecurrenceError, OSError, ValueError, struct.error):
+    except RecurrenceError, OSError, ValueError, struct.error:
         return None
     instant = clock.replace(tzinfo=zone).astimezone(UTC)
     if instant < earliest:  # in the hour that is repeated when summer time ends

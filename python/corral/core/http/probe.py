@@ -76,6 +76,6 @@ def _connect_unverified(host: str, port: int, timeout_s: float) -> ssl.SSLSocket
 def parse_object(body: bytes) -> Mapping[str, Any]:
     try:
         parsed = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return parsed if isinstance(parsed, dict) else {}

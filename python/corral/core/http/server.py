@@ -78,7 +78,7 @@ class BodyReader:
         except TimeoutError:
             if not upload.evicted:
                 raise BodyError(408, f"request body timed out ({self._timeout_s:g} s)") from None
-        except (web.RequestPayloadError, ConnectionError):
+        except web.RequestPayloadError, ConnectionError:
             raise BodyError(400, "request body is incomplete or wrongly encoded") from None
         if upload.evicted:
             raise _no_memory()
@@ -166,7 +166,7 @@ class _Server(web.Server):
         finally:
             connection.serve(None)
 
-    def admit(self, connection: "_Connection") -> bool:
+    def admit(self, connection: _Connection) -> bool:
         """Register a connection. At the limit, drop a silent client, or else return False."""
         if len(self.clients) >= self.limits.connections_max:
             stalled = next((client for client in self.clients if client.waits_for_client), None)
@@ -176,7 +176,7 @@ class _Server(web.Server):
         self.clients[connection] = None
         return True
 
-    def touch(self, connection: "_Connection") -> None:
+    def touch(self, connection: _Connection) -> None:
         """Move the connection to the end of `clients`, as the most recently active."""
         if connection in self.clients:
             self.clients[connection] = self.clients.pop(connection)

@@ -204,7 +204,7 @@ async def _ask_sentinel(
     client: Any = _client_on(lambda: connection, sentinel.protocol)
     try:
         state = (await client.sentinel_masters()).get(endpoint.service)
-    except (AuthenticationError, NoPermissionError):
+    except AuthenticationError, NoPermissionError:
         return "login refused, check redis_sentinel_username and redis_sentinel_password"
     except (RedisError, OSError) as error:
         return str(error)

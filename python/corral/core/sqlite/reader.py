@@ -36,7 +36,7 @@ class SqliteReader:
             raise
         return self
 
-    async def _open(self) -> "aiosqlite.Connection":
+    async def _open(self) -> aiosqlite.Connection:
         import aiosqlite
 
         connection = aiosqlite.connect(

@@ -50,7 +50,7 @@ class Request[T]:
     __slots__ = ("error", "fn", "future", "value")
 
     def __init__(
-        self, fn: Callable[[sqlite3.Connection], T], future: "asyncio.Future[T] | Callback[T]"
+        self, fn: Callable[[sqlite3.Connection], T], future: asyncio.Future[T] | Callback[T]
     ) -> None:
         self.fn = fn
         self.future = future

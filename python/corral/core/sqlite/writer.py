@@ -207,14 +207,14 @@ class SqliteWriter:
 
     # In the event loop, on behalf of the thread.
 
-    def _finish_opening(self, opened: "asyncio.Future[None]") -> None:
+    def _finish_opening(self, opened: asyncio.Future[None]) -> None:
         self._accepting = not self._closing
         _resolve_future(opened)
 
     def _not_opened(
         self,
-        opened: "asyncio.Future[None]",
-        closed: "asyncio.Future[None]",
+        opened: asyncio.Future[None],
+        closed: asyncio.Future[None],
         error: BaseException,
     ) -> None:
         self._closed = None
@@ -224,7 +224,7 @@ class SqliteWriter:
 
     # In the thread.
 
-    def _run(self, opened: "asyncio.Future[None]", closed: "asyncio.Future[None]") -> None:
+    def _run(self, opened: asyncio.Future[None], closed: asyncio.Future[None]) -> None:
         try:
             self._connect(create=True)
         except BaseException as error:
@@ -398,6 +398,6 @@ class SqliteWriter:
             self._loop_gone = True
 
 
-def _resolve_future(future: "asyncio.Future[None]") -> None:
+def _resolve_future(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)

@@ -57,7 +57,7 @@ def read_stat(pid: int) -> Stat | None:
     """
     try:
         text = _read(f"/proc/{pid}/stat")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return parse_stat(text) if text else None
 
@@ -98,7 +98,7 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
 
 
 @functools.cache
-def _load_libc() -> "ctypes.CDLL":
+def _load_libc() -> ctypes.CDLL:
     import ctypes
 
     return ctypes.CDLL(None, use_errno=True)

@@ -137,7 +137,7 @@ def parse_whole(text: str, now: datetime, time_zone: str) -> tuple[Recurrence, d
 def find_zone(name: str) -> tzinfo:
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise RecurrenceError(ZONE_HINT) from None
 
 

@@ -113,5 +113,5 @@ def decode(field: bytes | None) -> Chat:
     """Read the inbox field. One that is not JSON counts as absent."""
     try:
         return from_json(json.loads(field)) if field else Chat()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return Chat()

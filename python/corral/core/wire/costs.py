@@ -45,7 +45,7 @@ def from_json(value: object) -> TaskCost | None:
 def decode(field: bytes | str | None) -> TaskCost | None:
     try:
         return from_json(json.loads(field)) if field else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -88,7 +88,7 @@ def read_event(value: object) -> PullEvent | None:
         )
         ids = (event.id, event.pull, event.task, event.conversation, *event.audience)
         is_valid = all(map(_ID.fullmatch, ids)) and len(event.audience) <= AUDIENCE_MAX
-    except (ValueError, LookupError, TypeError, OverflowError):
+    except ValueError, LookupError, TypeError, OverflowError:
         return None
     return event if is_valid and event.id and event.pull and 0 < event.number < 2**31 else None
 
@@ -96,7 +96,7 @@ def read_event(value: object) -> PullEvent | None:
 def decode_event(text: str) -> PullEvent | None:
     try:
         return read_event(json.loads(text))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -122,7 +122,7 @@ def decode_report(text: str) -> Report | None:
             for fields in report["pulls"][:ENTRIES_MAX]
         ]
         return Report(entries, int(report["left_out"]))
-    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+    except ValueError, LookupError, TypeError, OverflowError, RecursionError:
         return None
 
 

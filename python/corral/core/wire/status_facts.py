@@ -43,7 +43,7 @@ class Failure:
             return {}
         return {name: value for name in self.__match_args__ if (value := getattr(self, name))}
 
-    def keep_effects(self) -> "Failure":
+    def keep_effects(self) -> Failure:
         """Return what stays true when a cancellation or a policy decides what follows."""
         return Failure(leftovers=self.leftovers, pushes=self.pushes)
 
@@ -92,7 +92,7 @@ def decode(field: bytes | str) -> StatusFacts:
     """Read the outbox field. One that is not JSON counts as absent."""
     try:
         return _read_facts(json.loads(field) if field else None)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return StatusFacts()
 
 

@@ -81,7 +81,7 @@ def decode_query(prompt: bytes) -> Query | None:
             before_ms=before_ms,
             has_lost_access=fields.get("has_lost_access") is True,
         )
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return None
 
 
@@ -104,5 +104,5 @@ def decode_report(text: str) -> list[Entry] | None:
             )
             for fields in json.loads(text)[:ITEMS_MAX]
         ]
-    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+    except ValueError, LookupError, TypeError, OverflowError, RecursionError:
         return None

@@ -96,14 +96,14 @@ def turn_id_of(agent: str, text: str) -> str:
 
     try:
         owner = parse_turn_id(text)[0]
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise UsageError(f"{text!r} is not a turn id", hint="AGENT.SOURCE.N.ENTRY-ID") from None
     if owner != agent:
         raise UsageError(f"{text} is a turn of {owner}, not of {agent}")
     return text
 
 
-def settings_of_host() -> "CowboySettings":
+def settings_of_host() -> CowboySettings:
     from corral.core.settings import load
     from corral.cowboy.settings import CowboySettings
 

@@ -53,7 +53,7 @@ def doctor(output: Output, agent: str | None, probe_acl: Path | None, show_all: 
     return 0 if healthy else EXIT_UNHEALTHY
 
 
-def _diagnose_agent(agent: str, secrets: Path | None) -> "Sequence[Finding]":
+def _diagnose_agent(agent: str, secrets: Path | None) -> Sequence[Finding]:
     from corral.core.diagnosis.findings import absent, unknown
     from corral.core.errors import CorralError
     from corral.cowboy.doctor import acl_probe

@@ -115,7 +115,7 @@ def resubmit(
     output.show(fields, text)
 
 
-def _body(content: str | None, case: "Case") -> bytes | None:
+def _body(content: str | None, case: Case) -> bytes | None:
     """Return the text of `--content`, or None if the option is not given."""
     import os
 
@@ -131,7 +131,7 @@ def _body(content: str | None, case: "Case") -> bytes | None:
     return data
 
 
-def _send(case: "Case", again: Any) -> str:
+def _send(case: Case, again: Any) -> str:
     """Add the resubmission to the source's inbox, and return its entry id."""
     import asyncio
 

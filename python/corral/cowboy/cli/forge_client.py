@@ -67,7 +67,7 @@ def ask_proxy(
             connection.request("POST", f"/pr/{command}", json.dumps(request).encode())
             response = connection.getresponse()
             text = response.read().decode(errors="replace")
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             raise OutageError("Corral's proxy gave no response", hint="a repeat is safe") from None
     if response.headers.get_content_type() != "application/json":
         raise UnavailableError(text.strip())

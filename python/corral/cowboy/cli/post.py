@@ -102,7 +102,7 @@ def post(
         click.echo(result, err=True)  # a script's standard output is its reply
 
 
-def load_secrets() -> "Secrets":
+def load_secrets() -> Secrets:
     from corral.runner.replies.redaction import Secrets
 
     # Only this process has the agent's environment. Corral's own ids are not secrets.
@@ -141,7 +141,7 @@ def _find_conversation(turn: str | None) -> tuple[Path, dict[str, str]]:
     return Path(environ[POST_SOCKET_VARIABLE]), target
 
 
-def _read_file(path: Path, secrets: "Secrets") -> dict[str, Any] | None:
+def _read_file(path: Path, secrets: Secrets) -> dict[str, Any] | None:
     """Return the file as an attachment, or None if it contains a secret."""
     import base64
     import mimetypes

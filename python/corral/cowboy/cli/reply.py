@@ -63,7 +63,7 @@ def reply(
 
     try:
         agent = parse_turn_id(turn_id)[0]
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise UsageError(f"{turn_id!r} is not a turn id", hint="AGENT.SOURCE.N.ENTRY-ID") from None
     secrets = Secrets(os.environ)  # only this process has the session's environment
     secrets.reload()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 LISTING_TIMEOUT_S: Final = 5.0
 
 
-def list_requests(query: "Query") -> dict[str, Any]:
+def list_requests(query: Query) -> dict[str, Any]:
     """List every agent's turns for `corral messages`. A daemon that fails has an `error`."""
     ledgers: dict[str, Any] = {}
     request = {"op": "requests", "query": asdict(query)}

@@ -221,7 +221,7 @@ class ControlHandlers:
             raise UsageError("turn_id is missing")
         try:
             agent, source, _, _ = parse_turn_id(turn_id)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise UsageError(
                 f"{turn_id[:100]!r} is not a turn id",
                 hint="for example scout.a2a.1.1732935482123-0",

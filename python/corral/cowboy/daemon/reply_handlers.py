@@ -76,7 +76,7 @@ def parse_reply(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, by
     try:
         body = base64.b64decode(request.get("body", ""), validate=True)
         body.decode()
-    except (binascii.Error, TypeError, ValueError):
+    except binascii.Error, TypeError, ValueError:
         raise UsageError("a reply must be UTF-8 text") from None
     if len(body) > max_bytes:
         raise UsageError(

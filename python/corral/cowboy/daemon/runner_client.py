@@ -143,12 +143,12 @@ class RunnerClient:
             await connection.lost.wait()
         return connection.runner_id is not None
 
-    def _on_welcome(self, connection: "_Connection") -> None:
+    def _on_welcome(self, connection: _Connection) -> None:
         self._connection = connection
         _log.info("runner_connected", runner=connection.runner_id)
         self._on_connected()
 
-    def _on_disconnect(self, connection: "_Connection") -> None:
+    def _on_disconnect(self, connection: _Connection) -> None:
         if self._connection is not connection:
             return
         self._connection = None
@@ -159,7 +159,7 @@ class RunnerClient:
 class _Connection(asyncio.Protocol):
     def __init__(
         self,
-        on_welcome: Callable[["_Connection"], None],
+        on_welcome: Callable[[_Connection], None],
         on_event: Callable[[RunnerEvent], None],
     ) -> None:
         self._on_welcome = on_welcome

@@ -39,7 +39,7 @@ def unit_settings(settings: CowboySettings, agent: str) -> CowboySettings:
     try:
         config = read_config(settings.config_dir / agent / "settings.json")
         given = {name: Path(config[name]) for name in _UNIT_SETTINGS if config.get(name)}
-    except (ConfigError, TypeError):
+    except ConfigError, TypeError:
         return settings
     new = {name: path for name, path in given.items() if name not in settings.model_fields_set}
     return settings.model_copy(update=new)
@@ -102,7 +102,7 @@ def _list_folder(folder: Path) -> list[Path]:
 def _stat_file(path: Path, forbidden: int, optional: bool) -> FileFact:
     try:
         mode = stat.S_IMODE(path.stat().st_mode)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return FileFact(str(path), forbidden, None, optional=optional, missing=True)
     except OSError as error:
         return FileFact(str(path), forbidden, None, error.strerror or "", optional=optional)
@@ -122,7 +122,7 @@ def _stat_disk(folder: Path) -> DiskFact:
     for place in (folder, *folder.parents):
         try:
             usage = os.statvfs(place)
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             continue
         except OSError as error:
             return DiskFact(str(folder), None, None, error.strerror or "")

@@ -54,7 +54,7 @@ class Command:
     """An event whose caller waits until the tick in which it ran is committed."""
 
     action: Event
-    done: "asyncio.Future[None]"
+    done: asyncio.Future[None]
     ran: bool = False
     failure: CorralError | None = None
 

@@ -53,7 +53,7 @@ def configured_namespace(settings: CowboySettings) -> str | None:
     try:
         config: Any = files.read_config(settings.config_dir / "namespace.json")
         return str(config["name"])
-    except (ConfigError, KeyError):
+    except ConfigError, KeyError:
         return None
 
 
@@ -107,7 +107,7 @@ def is_set_up(settings: CowboySettings) -> bool:
         return True
     try:
         settings.operator_env.lstat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError:
         pass  # it may exist, and reading it will report the error

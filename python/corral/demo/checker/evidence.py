@@ -188,7 +188,7 @@ class Evidence:
         path.write_bytes(_adapter.dump_json(self, indent=1))
 
     @staticmethod
-    def load(path: Path) -> "Evidence":
+    def load(path: Path) -> Evidence:
         return _adapter.validate_json(path.read_bytes())
 
 

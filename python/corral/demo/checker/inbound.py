@@ -38,7 +38,7 @@ class Summary:
     kills_in_flight: int = 0
     recovery_max_ms: int | None = None
 
-    def add(self, other: "Summary") -> None:
+    def add(self, other: Summary) -> None:
         """Add another run's counts, and keep the slower recovery."""
         recoveries_ms = (self.recovery_max_ms, other.recovery_max_ms)
         slowest = [ms for ms in recoveries_ms if ms is not None]

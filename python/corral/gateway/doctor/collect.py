@@ -176,7 +176,7 @@ async def collect_redis(stream: Stream) -> RedisFacts:
             await client.aclose()
 
 
-async def _probe_commands(client: "redis.asyncio.Redis", stream: Stream) -> RedisFacts:
+async def _probe_commands(client: redis.asyncio.Redis, stream: Stream) -> RedisFacts:
     denied = []
     full = False
     has_group = True

@@ -56,7 +56,7 @@ def _ask_password(account: str) -> str:
         raise UsageError(f"there is no terminal to ask for the password of {account}", hint=hint)
     try:
         password = getpass.getpass(f"Password of {account}: ")
-    except (EOFError, KeyboardInterrupt, UnicodeError):
+    except EOFError, KeyboardInterrupt, UnicodeError:
         password = ""
         print(file=sys.stderr)
     if not password.strip() or not password.isprintable():
@@ -299,6 +299,6 @@ async def _fetch_json(url: str) -> dict[str, Any]:
     try:
         async with aiohttp.ClientSession(timeout=timeout) as http, http.get(url) as response:
             document = await response.json(content_type=None)
-    except (aiohttp.ClientError, OSError, ValueError):
+    except aiohttp.ClientError, OSError, ValueError:
         return {}
     return document if isinstance(document, dict) else {}

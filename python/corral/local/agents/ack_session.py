@@ -40,7 +40,7 @@ def confirm(path: str, message_id: str) -> bool:
     while time.monotonic() < deadline_s:
         try:
             answer = ask(path, {"op": "ack", "message_id": message_id})
-        except (OSError, ValueError):
+        except OSError, ValueError:
             time.sleep(PAUSE_S)
             continue
         if answer["ok"] or not answer["error"]["retryable"]:
@@ -49,7 +49,7 @@ def confirm(path: str, message_id: str) -> bool:
     return False
 
 
-def note(log: int, found: "re.Match[str]") -> None:
+def note(log: int, found: re.Match[str]) -> None:
     line = {
         "message_id": found["id"],
         "attempt": int(found["attempt"]),

@@ -21,7 +21,7 @@ def describe_change(path: Path, keys: Sequence[str], values: Tables) -> str:
     try:
         text = path.read_text(encoding="utf-8")
         wanted = tomllib.loads(text)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return f"{path} cannot be read. It needs this table:\n\n{block.rstrip()}"
     table = wanted
     for key in keys[:-1]:

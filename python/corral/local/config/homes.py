@@ -146,5 +146,5 @@ def _list_users(state: Path) -> Iterator[str]:
         with contextlib.closing(sqlite3.connect(address, uri=True)) as ledger:
             for (sender,) in ledger.execute(SQL["senders"]):
                 yield os.fsdecode(sender or "")
-    except (OSError, sqlite3.Error):
+    except OSError, sqlite3.Error:
         yield "*"

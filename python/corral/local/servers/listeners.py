@@ -15,7 +15,7 @@ def is_taken(host: str, port: int) -> bool:
         addresses = socket.getaddrinfo(
             host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     for family, _, _, _, address in addresses:
         try:

@@ -122,7 +122,7 @@ def _has_content(path: Path) -> bool:
 def _read_major(data: Path) -> int | None:
     try:
         return int((data / "PG_VERSION").read_text(encoding="ascii"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -141,7 +141,7 @@ def _major(binary: Path) -> int | None:
         completed = subprocess.run(
             [binary, "--version"], capture_output=True, text=True, check=True
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     version = re.search(r"\b(\d+)\.\d+", completed.stdout)
     return int(version[1]) if version else None
@@ -263,7 +263,7 @@ class PostgresServer(ServerProcess):
             if Path(f"/proc/{pid}/comm").read_bytes() != b"postgres\n":
                 return False
             return Path(f"/proc/{pid}/cwd").samefile(self.data)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return False
         except OSError:
             return True

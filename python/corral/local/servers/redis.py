@@ -134,7 +134,7 @@ def _identify(binary: Path) -> Installed | None:
         text = subprocess.run(
             [str(binary), "--version"], capture_output=True, text=True, timeout=10, check=True
         ).stdout
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     match = re.search(r"\bv=(\d+(?:\.\d+)*)", text)
     if match is None:
@@ -243,7 +243,7 @@ class RedisServer(ServerProcess):
         except redis.RedisError:
             return False
 
-    def client(self, login: Login | None = None, *, protocol: int = 3) -> "redis.Redis":
+    def client(self, login: Login | None = None, *, protocol: int = 3) -> redis.Redis:
         """Return a client without retries, by default as the admin."""
         who = login or self.admin
         return blocking_client(self.socket, who.username, who.password, protocol=protocol)

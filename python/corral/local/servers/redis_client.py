@@ -25,7 +25,7 @@ SILENT = connector.SILENT
 
 def blocking_client(
     socket: Path, username: str, password: str, *, protocol: int = 3
-) -> "redis.Redis":
+) -> redis.Redis:
     """A client for fixtures and tests that have no event loop."""
     pool = redis.ConnectionPool(
         connection_class=redis.UnixDomainSocketConnection,
@@ -49,7 +49,7 @@ Address = Path | tuple[str, int]
 
 def client(
     address: Address, username: str, password: str, *, protocol: int = 3
-) -> "redis.asyncio.Redis":
+) -> redis.asyncio.Redis:
     """A client of one connection; close it with `aclose()`."""
     if isinstance(address, Path):
         endpoint = RedisEndpoint(username, password, protocol, socket=str(address))
@@ -58,7 +58,7 @@ def client(
     return connector.client_for(endpoint, ANSWER_TIMEOUT_S)
 
 
-async def command(connection: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:
+async def command(connection: redis.asyncio.Redis, *words: str | bytes | int) -> Any:
     """Send a raw command and return the client's parsed response."""
     run = cast(Callable[..., Awaitable[Any]], connection.execute_command)
     return await run(*words)

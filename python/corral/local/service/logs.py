@@ -69,7 +69,7 @@ def main(argv: Sequence[str]) -> int:
         print_logs(directory, given.names, max(0, given.lines), follow=given.follow)
     except SystemExit as error:
         return 64 if error.code else 0
-    except (KeyboardInterrupt, BrokenPipeError):
+    except KeyboardInterrupt, BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # exit without a flush error
     except (CorralError, OSError) as error:
         print(f"logs: {error}", file=sys.stderr)

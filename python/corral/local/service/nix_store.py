@@ -35,7 +35,7 @@ def _has_root(path: str) -> bool:
             errors="replace",
             timeout=QUERY_TIMEOUT_S,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     # A running process is a root too, shown as /proc/… or as a word in braces.
     return any(not root.startswith(("/proc/", "{")) for root in roots.splitlines())

@@ -354,7 +354,7 @@ class BridgeStack:
             raise StorageError(
                 f"{self.postgres.data} is damaged: {cause}", hint=hints.explain_restore(self.base)
             ) from None
-        except (OSError, asyncpg.PostgresError):
+        except OSError, asyncpg.PostgresError:
             return False
         return True
 
@@ -378,7 +378,7 @@ class BridgeStack:
     def ghosts(self) -> list[str]:
         return [ghost_of(self.settings.localpart(agent)) for agent in self.settings.agents]
 
-    async def person(self, localpart: str = PERSON) -> "Person":
+    async def person(self, localpart: str = PERSON) -> Person:
         """Log in with the directory's password, registering if needed.
 
         Enter the result to use it.
@@ -397,7 +397,7 @@ class BridgeStack:
                 await person.login(self.facts["password"])
         return person
 
-    async def room(self, person: "Person") -> str:
+    async def room(self, person: Person) -> str:
         """Return the person's room with the ghosts, creating it on first use.
 
         Wait for the ghosts to join, because the bridge does not receive earlier messages.
@@ -420,7 +420,7 @@ class BridgeStack:
         await self.joined(person, room_id)
         return room_id
 
-    async def joined(self, person: "Person", room_id: str, *ghosts: str) -> None:
+    async def joined(self, person: Person, room_id: str, *ghosts: str) -> None:
         """Waits until the ghosts (all, when none is named) are in the room."""
         wanted = ghosts or self.ghosts
         await wait.until_async(

@@ -282,7 +282,7 @@ class AgentStack:
 
     # ------------------------------------------------------------ queries
 
-    async def admin(self) -> "redis.asyncio.Redis":
+    async def admin(self) -> redis.asyncio.Redis:
         """A client with the test-only admin identity. It is recreated after an error."""
         if self._admin is None:
             login = self.server.admin
@@ -302,11 +302,11 @@ class AgentStack:
         """
         try:
             return await command(await self.admin(), *words)
-        except (redis.ConnectionError, OSError):  # the server may have restarted
+        except redis.ConnectionError, OSError:  # the server may have restarted
             await self._drop_admin()
         try:
             return await command(await self.admin(), *words)
-        except (redis.ConnectionError, redis.TimeoutError, OSError):
+        except redis.ConnectionError, redis.TimeoutError, OSError:
             await self._drop_admin()
             raise
 
@@ -347,7 +347,7 @@ class AgentStack:
         """Whether the daemon reports no open turns but held ones. False if it is down."""
         try:
             answer = await self.control({"op": "status"}, agent)
-        except (OSError, ValueError, TimeoutError, UnavailableError):
+        except OSError, ValueError, TimeoutError, UnavailableError:
             return False
         return all(
             source["open"] <= source["turns"].get("held", 0) for source in answer.get("sources", ())
@@ -359,7 +359,7 @@ class AgentStack:
         inbox = f"{keys}:inbox"
         try:
             group = (await self.ask("XINFO", "GROUPS", inbox))[0]
-        except (redis.ResponseError, IndexError):
+        except redis.ResponseError, IndexError:
             group = None
         if group is not None:
             facts = decode_map(group)

@@ -23,7 +23,7 @@ def are_all_invited(stack: BridgeStack) -> bool:
     """False if the record cannot be read."""
     try:
         return set(stack.ghosts) <= set(list_invited(stack))
-    except (CorralError, OSError):
+    except CorralError, OSError:
         return False
 
 

@@ -63,7 +63,7 @@ def running(directory: Path) -> bool:
     try:
         with (directory / LOCK_FILE).open() as lock:
             return not _try_lock(lock.fileno(), fcntl.LOCK_SH)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 
@@ -129,7 +129,7 @@ def run_to_exit_status(directory: Path, deployment: Callable[[], None], see: str
     """Call `deployment`, and print why it ended. `see` is as in `run_until_interrupted`."""
     try:
         deployment()
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         print_note(f"stopped; everything is kept in {directory}")
         return 0
     except wait.WaitTimeoutError as error:

@@ -263,7 +263,7 @@ def _read_secret(credential: Path) -> str:
     """Return the secret from an earlier start, or "" if it is missing or malformed."""
     try:
         secret = credential.read_text(encoding="ascii").removesuffix("\n")
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""
     return secret if SECRET.fullmatch(secret) else ""
 

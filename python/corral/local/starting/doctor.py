@@ -59,7 +59,7 @@ def check_presets(directory: Path) -> list[Finding]:
     try:
         file = ConfigFile.find(directory)
         return list(expanded_presets.check_agents(file.tables, file.path))
-    except (CorralError, OSError):
+    except CorralError, OSError:
         return []
 
 

@@ -23,7 +23,7 @@ def find_problem(url: str) -> str:
     except urllib.error.HTTPError as error:
         with error:
             return f"it responds with HTTP {error.code}" if error.code in UNAVAILABLE else ""
-    except (ValueError, http.client.InvalidURL):
+    except ValueError, http.client.InvalidURL:
         return "the URL is not valid"
     except http.client.HTTPException:
         return "it sends no HTTP response"

@@ -85,7 +85,7 @@ async def _check_model(name: str, agent: OwnAgent) -> str:
         return ""
     try:
         variables = agent.environment() | agent.runner.get("environment", {})
-    except (CorralError, OSError):  # the agent's own check has reported it
+    except CorralError, OSError:  # the agent's own check has reported it
         return ""
     network = {key: value for key, value in variables.items() if key in proxies.VARIABLES}
     url = agent.chat.model_url

@@ -229,7 +229,7 @@ class Connection:
             async with asyncio.timeout(GOAL_TIMEOUT_S):
                 params = {"sessionId": session_id, "action": action}
                 await self._rpc.send_request("_session/goal", params)
-        except (RequestError, OSError):  # includes the timeout
+        except RequestError, OSError:  # includes the timeout
             return False
         finally:
             self.is_ending_goal = False

@@ -60,11 +60,11 @@ class Membership(NamedTuple):
 
     starts: StartQueue | None = None
     unanswered: Unanswered | None = None
-    counting: "Counting | None" = None
+    counting: Counting | None = None
     on_background_work: Callable[[], None] = lambda: None
-    on_idle: Callable[["Conversation"], None] = lambda _: None
-    on_session_freed: Callable[["Conversation"], None] = lambda _: None
-    on_close: Callable[["Conversation", bool], None] = lambda _conversation, _has_turn: None
+    on_idle: Callable[[Conversation], None] = lambda _: None
+    on_session_freed: Callable[[Conversation], None] = lambda _: None
+    on_close: Callable[[Conversation, bool], None] = lambda _conversation, _has_turn: None
 
 
 class Conversation:
@@ -80,9 +80,9 @@ class Conversation:
         plan: AcpPlan,
         channel: Channel,
         launcher: Launcher,
-        on_exit: Callable[["Conversation"], None],
+        on_exit: Callable[[Conversation], None],
         spool: Spool | None = None,
-        on_activity: Callable[["Conversation"], None] = lambda _: None,
+        on_activity: Callable[[Conversation], None] = lambda _: None,
         workplace: Workplace | None = None,
         membership: Membership | None = None,
     ) -> None:

@@ -56,7 +56,7 @@ class Pool:
         launcher: Launcher,
         source: str = "",
         activity: Activity | None = None,
-        counting: "Counting | None" = None,
+        counting: Counting | None = None,
     ) -> None:
         self.plan = plan
         self.shutdown = Shutdown.UNPLANNED
@@ -131,7 +131,7 @@ class Pool:
         self.pushes.on_cost = self.follower.record_cost
 
     @cached_property
-    def issues(self) -> "IssueTasks":
+    def issues(self) -> IssueTasks:
         from corral.runner.issues.tasks import IssueTasks
 
         return IssueTasks(self.agent, self.plan, self._channels, self.git)

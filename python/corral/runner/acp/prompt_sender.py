@@ -53,7 +53,7 @@ class PromptSender:
     observer: Observer
     control: AgentControl
     recorder: Recorder
-    hosts: "HostAccess | None"
+    hosts: HostAccess | None
     spending: Spending
     connect: Callable[[PrepareRequest], Awaitable[None]]
     on_end: Callable[[], None]

@@ -43,7 +43,7 @@ class Spending:
     def __init__(
         self,
         *,
-        counting: "Counting | None",
+        counting: Counting | None,
         obstacle: str,
         driver: Driver,
         settings: SessionSettings,
@@ -166,7 +166,7 @@ class Spending:
         self._unsent.discard(account)
         return replace(result, task_cost=self.read_cost(account))
 
-    def _record_total(self, account: str, total: "Total") -> None:
+    def _record_total(self, account: str, total: Total) -> None:
         earlier = self.read_cost(account)
         self._totals[account] = total
         if cost := self.read_cost(account):
@@ -215,7 +215,7 @@ class Spending:
         if self._switch is not None:
             await asyncio.shield(self._switch)
 
-    def _charge(self, meter: "Meter", account: str) -> None:
+    def _charge(self, meter: Meter, account: str) -> None:
         earlier = self._switch
 
         async def switch() -> None:

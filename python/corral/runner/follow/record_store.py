@@ -193,7 +193,7 @@ class RecordStore:
         try:
             record = parse_record(json.loads(path.read_bytes()))
             self.records[record.key] = record
-        except (OSError, LookupError, TypeError, ValueError, AttributeError):
+        except OSError, LookupError, TypeError, ValueError, AttributeError:
             _log.error("pull_record_unreadable", path=str(path))
             self._unreadable.append(path)
 

@@ -141,5 +141,5 @@ def _read_budget(path: Path) -> Budget:
         stored = Budget(*json.loads(path.read_bytes()))
         quotas = {name: Quota(*values) for name, values in stored.quotas.items()}
         return Budget(float(stored.level), int(stored.at_ms), int(stored.paused_until_ms), quotas)
-    except (AttributeError, OSError, TypeError, ValueError):
+    except AttributeError, OSError, TypeError, ValueError:
         return Budget(BURST_MAX, 0)

@@ -46,7 +46,7 @@ def parse_command_request(route: ForgeRoute, stems: Sequence[str], data: bytes) 
             base=storable(fields.get("base") or ""),
             is_draft=bool(fields.get("draft")),
         )
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OverflowError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError, OverflowError:
         raise UsageError("the request is malformed", hint="use `cowboy pr`") from None
 
 

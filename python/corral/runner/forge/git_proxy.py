@@ -52,7 +52,7 @@ class GitProxy:
             return await self._dispatch(request)
         except _RefusedError as error:  # after a 401, git would ask for a password
             return web.Response(status=HTTPStatus.FORBIDDEN, text=f"Corral: {error}\n")
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             text = f"Corral: {self._route['url']} has failed, or its response was cut\n"
             return web.Response(status=HTTPStatus.BAD_GATEWAY, text=text)
 
@@ -86,7 +86,7 @@ class GitProxy:
         try:
             async with self._call_server(PUSH, {}, None) as response:
                 return await self._relay_response(request, response)
-        except (_RefusedError, aiohttp.ClientError, OSError):
+        except _RefusedError, aiohttp.ClientError, OSError:
             record_result(route["journal"], Entry(Step.PUSH_FAILED))
             raise
 
@@ -204,7 +204,7 @@ class GitProxy:
                 tail = data[-held_bytes:]
                 await stream.write(data[:-held_bytes])
             await stream.write(tail)
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             if request.transport:  # a response that was cut must not look complete
                 request.transport.close()
         return stream

@@ -18,8 +18,8 @@ def main() -> None:
 
 
 async def serve_forge(
-    route: ForgeRoute, http: "ClientSession", request: "BaseRequest"
-) -> "StreamResponse":
+    route: ForgeRoute, http: ClientSession, request: BaseRequest
+) -> StreamResponse:
     """Answer a request to the forge port. The handlers are imported late, for a fast start."""
     from corral.runner.forge.git_proxy import GitProxy
 

@@ -31,7 +31,7 @@ class Line(NamedTuple):
     def is_empty(self) -> bool:
         return not (self.opening or self.branches or self.closing)
 
-    def add_closing(self, sentence: str) -> "Line":
+    def add_closing(self, sentence: str) -> Line:
         """Return the line with a further sentence at its end."""
         return self._replace(closing=(*self.closing, sentence))
 

@@ -37,7 +37,9 @@ async def read_issues(
         lookup = _Lookup(forge)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await asyncio.gather(*map(lookup.ask_about, branches, branches.values()))
+                await asyncio.gather(
+                    *map(lookup.ask_about, branches, branches.values(), strict=True)
+                )
     return [lookup.found.get(number, IssueFacts()) for number in branches]
 
 

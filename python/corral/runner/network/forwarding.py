@@ -103,7 +103,7 @@ class Forwarder:
         with contextlib.closing(call):
             try:
                 return await self._relay_call(routes, request, body, call)
-            except (aiohttp.ClientError, OSError, ValueError):
+            except aiohttp.ClientError, OSError, ValueError:
                 if request.transport:  # otherwise the agent has hung up, which is never free
                     call.fail()
                 raise
@@ -310,7 +310,7 @@ async def _stream(
                 call.record_progress()
         if call is not None:
             call.finish()
-    except (aiohttp.ClientError, OSError):
+    except aiohttp.ClientError, OSError:
         if request.transport:  # a response that was cut must not look complete
             request.transport.close()
     return stream

@@ -43,7 +43,7 @@ class Host(NamedTuple):
         is_local = last in (LOCALHOST, "local", "internal")
         return bool(parent) and not (is_local or _NUMBER.fullmatch(last))
 
-    def is_listed(self, entries: Iterable["Host"]) -> bool:
+    def is_listed(self, entries: Iterable[Host]) -> bool:
         """Whether an entry names exactly this host."""
         return any(
             entry.name == self.name or (entry.is_localhost and self.is_localhost)
@@ -51,10 +51,10 @@ class Host(NamedTuple):
             if entry.port == self.port
         )
 
-    def is_covered(self, entries: Sequence["Host"]) -> bool:
+    def is_covered(self, entries: Sequence[Host]) -> bool:
         return self.is_listed(entries) or self.matches_wildcard(entries)
 
-    def matches_wildcard(self, entries: Iterable["Host"]) -> bool:
+    def matches_wildcard(self, entries: Iterable[Host]) -> bool:
         return any(
             entry.name.startswith("*.") and self.name.endswith(entry.name[1:])
             for entry in entries
@@ -95,7 +95,7 @@ def parse_url(url: str) -> Host | None:
     try:
         parts = urlsplit(url)
         return parse_host(parts.netloc.rpartition("@")[2], _SCHEME_PORTS[parts.scheme])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

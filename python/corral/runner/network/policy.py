@@ -64,7 +64,7 @@ class Policy:
     def _read_granted(self) -> list[Host]:
         try:
             return hosts.parse_hosts(json.loads(Path(self._spec["granted"]).read_bytes())["hosts"])
-        except (OSError, ValueError, LookupError, TypeError):
+        except OSError, ValueError, LookupError, TypeError:
             return []
 
     def _refuse(self, host: Host, reason: str) -> NoReturn:

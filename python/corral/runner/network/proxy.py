@@ -26,14 +26,14 @@ _FULL: Final = ProxyError(HTTPStatus.SERVICE_UNAVAILABLE, f"Over {CONNECTIONS_MA
 def run_proxy(
     spec: Spec,
     listeners: Mapping[socket.socket, Endpoint],
-    serve_forge: "ForgeHandler | None" = None,
+    serve_forge: ForgeHandler | None = None,
 ) -> None:
     logging.disable()  # a library's message could quote a request
     asyncio.run(_Proxy(spec, serve_forge).serve(listeners))
 
 
 class _Proxy:
-    def __init__(self, spec: Spec, serve_forge: "ForgeHandler | None" = None) -> None:
+    def __init__(self, spec: Spec, serve_forge: ForgeHandler | None = None) -> None:
         self._serve_forge = serve_forge
         self._spec = spec
         self._policy = Policy(spec)
@@ -44,9 +44,9 @@ class _Proxy:
         self._forwarder: Forwarder | None = None
 
     async def serve(self, listeners: Mapping[socket.socket, Endpoint]) -> None:
-        await asyncio.gather(*map(self._accept, listeners, listeners.values()))
+        await asyncio.gather(*map(self._accept, listeners, listeners.values(), strict=True))
 
-    def _load_forwarder(self) -> "Forwarder":
+    def _load_forwarder(self) -> Forwarder:
         """aiohttp takes long to import, and a tunnel does not need it."""
         from corral.runner.network.forwarding import Forwarder
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from corral.runner.network.forwarding import ForgeHandler
 
 
-def main(serve_forge: "ForgeHandler | None" = None) -> None:
+def main(serve_forge: ForgeHandler | None = None) -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     spec: Spec = json.loads(os.environ.pop(SPEC_VARIABLE))
     ports = {spec["port"], *(route["port"] for route in spec["routes"])}

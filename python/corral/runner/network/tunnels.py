@@ -56,7 +56,7 @@ async def _read_head(reader: asyncio.StreamReader) -> str:
             head = await reader.readuntil(b"\r\n\r\n")
     except asyncio.LimitOverrunError:
         raise ProxyError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE) from None
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return ""
     return head.partition(b"\r\n")[0].decode("latin-1")
 

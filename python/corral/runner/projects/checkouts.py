@@ -146,7 +146,7 @@ class Checkouts:
         """Return the branch that is checked out, or "" if git names none."""
         try:
             branch = await self.git.run_in(checkout, "branch", "--show-current")
-        except (CommandError, OSError):
+        except CommandError, OSError:
             return ""
         return branch[:BRANCH_MAX_CHARS]
 
@@ -344,7 +344,7 @@ class Checkouts:
         limit_s = min(deadline_s, asyncio.get_running_loop().time() + REMOTE_TIMEOUT_S)
         try:
             return await has_copies(self._open_clone(checkout, project), base_branch or "", limit_s)
-        except (RepositoryError, CommandError, OSError):  # includes the timeout
+        except RepositoryError, CommandError, OSError:  # includes the timeout
             return not os.path.lexists(checkout)  # noqa: ASYNC240  the runner has no threads
 
     def _open_clone(self, checkout: Path, project: str) -> UsedClone:

@@ -118,7 +118,7 @@ class FreshClone(History):
         try:
             async with asyncio.timeout(FETCH_TIMEOUT_S if downloads else None):
                 await self.check_out(branch, commit)
-        except (CommandError, TimeoutError):
+        except CommandError, TimeoutError:
             self.remove_locks()
             await self.run("clean", "-ffdxq")
             return False

@@ -25,6 +25,6 @@ async def update_clone(clone: UsedClone, branch: str) -> str:
             refspec = f"+refs/heads/{branch}:{tracking}"
             await clone.run("fetch", "--quiet", "--no-tags", "--", remote, refspec, connects=True)
         await clone.run("checkout", "--quiet", "--track", "-B", branch, tracking, connects=True)
-    except (CommandError, OSError):
+    except CommandError, OSError:
         return _NOT_UPDATED.format(reason="git has failed")
     return ""

@@ -53,7 +53,7 @@ class Git:
         self._launcher: Launcher
         self._plan, self._launcher = launcher.enter_home(plan, channel)
 
-    def enter_home(self, channel: Channel) -> "Git":
+    def enter_home(self, channel: Channel) -> Git:
         """Return a git that has the conversation's own settings."""
         git = Git(self._source_plan, self._launcher, channel)
         git.leaders = self.leaders

@@ -53,7 +53,7 @@ class Activity:
         self._working: set[Provenance] = set()
         self._stopped_ns: dict[Provenance, int] = {}  # those that stopped within this tick
 
-    def start(self, conversation: "Provenance") -> None:
+    def start(self, conversation: Provenance) -> None:
         tick_ns = self._advance_tick()
         for other in (*self._working, *self._stopped_ns):
             if other.is_neighbour(conversation):
@@ -61,7 +61,7 @@ class Activity:
         self._working.add(conversation)
         self._begin_periods(tick_ns)
 
-    def stop(self, conversation: "Provenance") -> None:
+    def stop(self, conversation: Provenance) -> None:
         tick_ns = self._advance_tick()
         self._working.discard(conversation)
         now_ns = time.time_ns()
@@ -174,7 +174,7 @@ class Provenance:
         with contextlib.suppress(OSError):  # a full disk must not cost the reply
             self._channel.write_record(records.FILES, record, flush=False)
 
-    def is_neighbour(self, other: "Provenance") -> bool:
+    def is_neighbour(self, other: Provenance) -> bool:
         """Whether that is another conversation, and may change the same files."""
         if other is self:
             return False

@@ -246,7 +246,7 @@ class PublishedBase:
                 if await clone.is_reachable(tip.commit, default.commit):
                     return True
                 return await has_changes(clone, tip.commit, str(default.branch), default.commit)
-        except (CommandError, TimeoutError):
+        except CommandError, TimeoutError:
             clone.remove_locks()
             return False
 

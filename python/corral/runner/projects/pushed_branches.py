@@ -36,7 +36,7 @@ def read_pushed_branch(checkout: Path, branch: str) -> tuple[str, str] | None:
     """Return REMOTE/BRANCH and the local branch, if the record is of this conversation's clone."""
     try:
         pushed, local, own = os.fsdecode(_locate_record(checkout).read_bytes()).split(" ")
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     if own:
         is_own = own == branch

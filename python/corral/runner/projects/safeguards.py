@@ -59,7 +59,7 @@ class Safeguards:
         for root, name in files:
             try:
                 self._merge_rules(root, name)
-            except (OSError, ValueError, TypeError):
+            except OSError, ValueError, TypeError:
                 self.lost.append(f"the deny and ask rules in {name} (unreadable or invalid)")
 
     def note_absent_settings(self) -> None:
@@ -199,7 +199,7 @@ def _check_reachable(file: Path) -> None:
     for path in (file.parent, file):
         try:
             path.lstat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         path.stat()
 

@@ -24,7 +24,7 @@ class TrackedFiles:
         for folder, names in self._names.items():
             try:
                 lacking = self._list_missing_in(folder, tick_ns)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 lacking = set(names)
             except OSError:
                 continue

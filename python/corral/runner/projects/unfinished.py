@@ -35,7 +35,7 @@ async def list_work(git: Git, checkout: Path) -> list[str]:
         try:
             if await _has_submodule_work(git, checkout):
                 work.append("unfinished work in submodules")
-        except (CommandError, OSError):
+        except CommandError, OSError:
             work.append("submodules that git could not inspect")
     return work
 

@@ -96,7 +96,7 @@ class Workspace:
             raise AttachmentError("it is not readable") from error
         except AttachmentError:
             raise
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         try:
             held = Path(f"/proc/self/fd/{handle}")

@@ -23,7 +23,7 @@ def dump(fields: Mapping[str, object], max_bytes: int) -> bytes:
     return line
 
 
-def load(line: bytes, max_bytes: int) -> "Fields":
+def load(line: bytes, max_bytes: int) -> Fields:
     """Parse one line as a JSON object. Raises `FrameError`."""
     if len(line) > max_bytes:
         raise FrameError(f"the frame has {len(line)} bytes, at most {max_bytes} are allowed")
@@ -82,13 +82,13 @@ class Fields:
     def octets_or_none(self, key: str) -> bytes | None:
         return None if self._fields.get(key) is None else self.octets(key)
 
-    def inner(self, key: str) -> "Fields":
+    def inner(self, key: str) -> Fields:
         value = self._fields.get(key)
         if not isinstance(value, dict):
             raise FrameError(f"{key}: expected an object")
         return Fields(value)
 
-    def objects(self, key: str) -> list["Fields"]:
+    def objects(self, key: str) -> list[Fields]:
         value = self._fields.get(key)
         if not isinstance(value, list) or not all(isinstance(item, dict) for item in value):
             raise FrameError(f"{key}: expected a list of objects")

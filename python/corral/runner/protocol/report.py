@@ -45,7 +45,7 @@ def read_report(socket: Path) -> Report:
             return _build_parser()(os.read(fd, FILE_MAX_BYTES))
         finally:
             os.close(fd)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Report()
 
 

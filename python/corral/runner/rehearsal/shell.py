@@ -64,7 +64,7 @@ class Shell:
         try:
             output = await self._reader.readuntil(b"\0")
             return Outcome(int(await self._reader.readline()), os.fsdecode(output[:-1]))
-        except (EOFError, ValueError, asyncio.LimitOverrunError):
+        except EOFError, ValueError, asyncio.LimitOverrunError:
             raise ConnectionError("the sandbox has ended") from None
 
     def _add_output(self, data: bytes) -> None:

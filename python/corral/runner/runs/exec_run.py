@@ -66,7 +66,7 @@ class ExecRun(BaseRun):
         exceeded: Callable[[], str | None] = lambda: None,
         secrets: Secrets | None = None,
         list_processes: termination.Find = list,
-        count: "Count | None" = None,
+        count: Count | None = None,
     ) -> None:
         super().__init__(on_over)
         self.identity = RunIdentity(child.pid, child.start_ticks, containment.group)
@@ -107,7 +107,7 @@ class ExecRun(BaseRun):
             self.phase = RunPhase.RUNNING
             self._starting = report_errors(self._loop.create_task(self._start_counted(self._count)))
 
-    async def _start_counted(self, count: "Count") -> None:
+    async def _start_counted(self, count: Count) -> None:
         if not await count.start(self._end_at_cap):
             self._end_at_cap()
         elif not self.ending:

@@ -32,7 +32,7 @@ class HandoffRun(TaskRun):
             self._reply = f"Nothing was changed: {escape(error.message)}."
         except AgentError as error:
             self._reply = f"Nothing was changed, because the agent failed: {error.detail}"
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             self._reply = "Nothing was changed, because the agent exited or did not respond."
         except OSError as error:
             self._reply = f"This did not finish ({error.strerror}). Send the command again."

@@ -16,7 +16,7 @@ class PullsRun(TaskRun):
     """It claims no conversation, starts no process, and asks no forge."""
 
     def __init__(
-        self, follower: "Follower", home: str, room: str, on_over: Callable[[], None]
+        self, follower: Follower, home: str, room: str, on_over: Callable[[], None]
     ) -> None:
         super().__init__(on_over)
         self._follower = follower

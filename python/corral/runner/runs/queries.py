@@ -18,7 +18,7 @@ def start_query(
     request: PrepareRequest,
     choose_home: Callable[[], str],
     on_over: Callable[[], None],
-) -> "Run | None":
+) -> Run | None:
     """Return None if the message is no query. `choose_home` returns "" if all share one home."""
     if pool.follower and request.prompt == pulls.QUERY.encode():
         from corral.runner.runs.pulls_run import PullsRun

@@ -57,7 +57,7 @@ class Transcriber:
         self._launcher = launcher
         self._scratch = scratch.absolute()
 
-    def enter_home(self, environment: Mapping[str, str], launcher: Launcher) -> "Transcriber":
+    def enter_home(self, environment: Mapping[str, str], launcher: Launcher) -> Transcriber:
         transcriber = Transcriber(self.plan, environment, launcher, self._scratch)
         transcriber.leaders = self.leaders
         return transcriber

@@ -60,7 +60,7 @@ class VoiceRun(BaseRun):
         self._stop = asyncio.Event()
         self._listening: asyncio.Task[None] | None = None
 
-    def attach(self, run: "ExecRun | AcpRun") -> None:
+    def attach(self, run: ExecRun | AcpRun) -> None:
         """`run` must report to `on_agent_over` and `on_agent_progress`."""
         self._run = run
         self.identity = run.identity

@@ -83,7 +83,7 @@ class Account:
         self._problem = ""
         try:
             self._state = _State(**json.loads(self._total_file.read_bytes()))
-        except (OSError, ValueError, TypeError):  # the journal has it all
+        except OSError, ValueError, TypeError:  # the journal has it all
             self._state = _State()
 
     @property

@@ -55,7 +55,7 @@ class Counting:
         """Return the total of the task that a dead runner's turn has worked on."""
         try:
             account = self._locate_turn(turn).read_text()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return describe_total(account, await self.accounts.read_total(account))
 
@@ -80,7 +80,7 @@ class Counting:
         """Return an exec conversation's usage record."""
         try:
             return as_object(json.loads(self._locate_usage(session).read_bytes()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
 
     def add_to_conversation(self, session: str, account: str, cost: TaskCost | None) -> None:

@@ -36,7 +36,7 @@ class Accounts:
         self._price = price
         self._loaded: WeakValueDictionary[str, Account] = WeakValueDictionary()
 
-    def open_meter(self, on_change: Listener) -> "Meter":
+    def open_meter(self, on_change: Listener) -> Meter:
         """`on_change` gets a task and its new total, after the proxy has been told of it."""
         meter = Meter(self, on_change)
         self.meters.add(meter)

@@ -24,7 +24,7 @@ class Count(Protocol):
     """What an exec run needs for its cost. `spec` is for its proxy."""
 
     @property
-    def spec(self) -> "MeterSpec | None": ...
+    def spec(self) -> MeterSpec | None: ...
 
     async def start(self, stop: Callable[[], None]) -> bool:
         """Return whether the run may begin. `stop` is called if it must end early."""
@@ -55,7 +55,7 @@ class Countings:
                 directory = channels / f"spending-{agent}" / source
                 self._by_source[source] = counting.Counting(directory, plan)
 
-    def find(self, source: str) -> "Counting | None":
+    def find(self, source: str) -> Counting | None:
         return self._by_source.get(source)
 
     def list_warnings(self) -> list[Finding]:

@@ -36,7 +36,7 @@ class Channel:
         self._session_file = self.locate_record(records.SESSION)
 
     @classmethod
-    def of_record(cls, path: Path) -> "Channel":
+    def of_record(cls, path: Path) -> Channel:
         """Return the channel that has this record. Its session is unknown."""
         channel = cls(path.parent, "")
         channel.directory = path.with_suffix("")
@@ -46,7 +46,7 @@ class Channel:
     def create(self) -> None:
         make_private(self.directory)
 
-    def find_place(self, place: str) -> "Channel":
+    def find_place(self, place: str) -> Channel:
         """Return the holder of the records that outlast this channel. Without a place, itself."""
         return Channel(self.directory.parent, f"{self._scope}\n{place}") if place else self
 
@@ -97,7 +97,7 @@ class Channel:
         """Return a record, such as `choices` or `usage`. A missing or damaged record is empty."""
         try:
             record = json.loads(self.locate_record(name).read_bytes())
-        except (OSError, ValueError, RecursionError):
+        except OSError, ValueError, RecursionError:
             return {}
         return record if isinstance(record, dict) else {}
 

@@ -132,7 +132,7 @@ class LimitEvents:
                     break
 
     @classmethod
-    def of_this_process(cls) -> "LimitEvents":
+    def of_this_process(cls) -> LimitEvents:
         try:
             return cls(_find_own_directory())
         except OSError:
@@ -228,7 +228,7 @@ def names_of(pid: int) -> frozenset[str]:
     """Return the names of a process's v2 cgroup and its ancestors; empty if it has exited."""
     try:
         text = Path(f"/proc/{pid}/cgroup").read_text("utf-8", "surrogateescape")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return frozenset()
     names: set[str] = set()
     for path in _list_v2_paths(text):

@@ -84,7 +84,7 @@ def in_exec(process: Process) -> bool:
         return False
     try:
         return not _read_file(f"/proc/{process.pid}/environ")
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return False
 
 
@@ -105,7 +105,7 @@ def is_interactive_shell(pid: int) -> bool:
 def read_reaction(pid: int) -> Reaction:
     try:
         lines = _read_file(f"/proc/{pid}/status").splitlines()
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return Reaction.DIES
     status = {words[0]: words[-1] for words in map(bytes.split, lines) if words}
 

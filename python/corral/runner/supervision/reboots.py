@@ -36,7 +36,7 @@ def is_machine_stopping() -> bool:
         state = subprocess.run(
             command, input=b"", capture_output=True, timeout=QUERY_TIMEOUT_S, check=False
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     return state.stdout.strip() == b"stopping"
 

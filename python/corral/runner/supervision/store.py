@@ -41,7 +41,7 @@ class RunRecord(NamedTuple):
     def file_name(self) -> str:
         return f"{self.turn}.{self.attempt}.json"
 
-    def at(self, phase: RecordPhase) -> "RunRecord":
+    def at(self, phase: RecordPhase) -> RunRecord:
         return self._replace(phase=phase)
 
 

@@ -285,7 +285,7 @@ class Claude(Vendor):
         """Skip the introduction and its login, and approve the key, which Enter would reject."""
         try:
             before = as_object(json.loads(stored))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return ""
         after = before | {"hasCompletedOnboarding": True}
         key_end = environment.get("ANTHROPIC_API_KEY", "").strip()[-_KEY_END_CHARS:]
@@ -332,7 +332,7 @@ class Claude(Vendor):
             return ""
         try:
             settings = as_object(json.loads(own))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             settings = {}
         permissions = as_object(settings.get("permissions"))
         for kind, rules in imported.items():
@@ -423,7 +423,7 @@ def _read_model_settings(environment: Mapping[str, str]) -> dict[str, Any]:
     """Return what an older adapter takes from CLAUDE_MODEL_CONFIG only if it gets no settings."""
     try:
         config = as_object(json.loads(environment.get("CLAUDE_MODEL_CONFIG", "")))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}  # the adapter reports an invalid value
     keys = ("modelOverrides", "availableModels")
     return {key: config[key] for key in keys if config.get(key) is not None}

@@ -33,8 +33,8 @@ class Provider(NamedTuple):
         return environment.get(self.url_variable, "").strip() or self.url
 
     def select_endpoints(
-        self, endpoints: "Sequence[Endpoint]", environment: Mapping[str, str]
-    ) -> "list[Endpoint]":
+        self, endpoints: Sequence[Endpoint], environment: Mapping[str, str]
+    ) -> list[Endpoint]:
         """Return the endpoints with one of its keys, or else its own server without a key."""
         keyed = [endpoint for endpoint in endpoints if endpoint.variable in self.headers]
         url = self.locate(environment)

@@ -75,7 +75,7 @@ def estimate_duration_min_s(body: bytes) -> float:
     return len(body) * 8 / (header.samplerate * header.channels * header.bitdepth)
 
 
-def _read_header(body: bytes) -> "TinyTag | None":
+def _read_header(body: bytes) -> TinyTag | None:
     import tinytag  # here, to keep it out of an idle runner's memory
 
     if body.startswith(_RAW_AAC):

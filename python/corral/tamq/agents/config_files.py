@@ -101,7 +101,7 @@ def read_outdated(fragment: Fragment) -> list[str]:
         return []
     try:
         return fragment.list_outdated(_read(fragment.path))
-    except (ConfigError, ValueError, RecursionError):
+    except ConfigError, ValueError, RecursionError:
         return []
 
 

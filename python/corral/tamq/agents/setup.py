@@ -82,7 +82,7 @@ def _help(program: Sequence[str]) -> str:
             timeout=HELP_TIMEOUT_S,
             check=False,
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""  # starting the program reports the problem
     return done.stdout.decode(errors="replace")
 

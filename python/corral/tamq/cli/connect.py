@@ -25,7 +25,7 @@ class Target:
     user: str | None
 
     @classmethod
-    def of(cls, context: click.Context) -> "Target":
+    def of(cls, context: click.Context) -> Target:
         place: Target = context.meta[cls.KEY]
         return place
 
@@ -71,7 +71,7 @@ class Target:
         try:
             uid = _find_account(self.user).pw_uid if self.user else path.lstat().st_uid
             account = pwd.getpwuid(uid)
-        except (OSError, KeyError):
+        except OSError, KeyError:
             return path  # no owner to switch to: the request reports the error
         if uid != 0:
             os.initgroups(account.pw_name, account.pw_gid)

@@ -134,7 +134,7 @@ def _parse(line: bytes) -> _Message | None:
         entry = json.loads(text)
     except UnicodeDecodeError:
         raise InvalidRequestError("the line is not UTF-8; save the file as UTF-8") from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise InvalidRequestError("the line is not valid JSON; write one object per line") from None
     if not isinstance(entry, dict):
         raise InvalidRequestError("the line is not a JSON object; write one object per line")
@@ -179,7 +179,7 @@ def _parse_plain(entry: dict[str, Any]) -> _Message:
     content = _pick(entry, sorted(entry.keys() - set(_NOT_IN_DIGEST)))
     try:
         key = hex_id(_DIGEST_TAG, frames.compact(content))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise InvalidRequestError("the line contains a lone surrogate, NaN or Infinity") from None
     return _Message(fields, key, identified=bool(message_id or entry.get("idempotency_key")))
 

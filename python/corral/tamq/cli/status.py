@@ -42,7 +42,7 @@ def count_messages(target: Target) -> dict[str, int]:
     return dict(target.ask({"op": "counts"})["counts"])
 
 
-def list_requests(query: "Query") -> dict[str, Any]:
+def list_requests(query: Query) -> dict[str, Any]:
     target = Target.of(click.get_current_context())
     target.require(frames.REPORTS)
     response = target.ask({"op": "requests", "query": asdict(query)})

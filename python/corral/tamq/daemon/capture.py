@@ -76,7 +76,7 @@ class Capture:
             text = json.dumps(record, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
             # For a lone surrogate, Python's escape is also the JSON escape.
             self._lines.put_nowait(text.encode(errors="backslashreplace") + b"\n")
-        except (asyncio.QueueFull, ValueError, RecursionError):
+        except asyncio.QueueFull, ValueError, RecursionError:
             self.dropped += 1
 
     async def around(

@@ -285,7 +285,7 @@ def _find_target(conn: sqlite3.Connection, repo: str, endpoint_id: str | None) -
     newest, row, name, max_attempts, ack_mode = matches[0]
     try:
         return Target(newest, row, name, Policy(max_attempts, AckMode(ack_mode)))
-    except (ValueError, TypeError):  # a corrupt row, which `admission.send` reports
+    except ValueError, TypeError:  # a corrupt row, which `admission.send` reports
         return None
 
 

@@ -113,7 +113,7 @@ class Server:
                 cancelled.append(task)
         await asyncio.gather(*cancelled, return_exceptions=True)
 
-    def done(self, connection: "Connection") -> None:
+    def done(self, connection: Connection) -> None:
         """Record that a connection has its response, or that its client has disconnected."""
         self.working.discard(connection)
         if not self.working:
@@ -130,7 +130,7 @@ class Server:
             )
         oldest.refuse(BusyError("idle connection dropped at the limit (TAMQ_CONNECTIONS_MAX)"))
 
-    def read_later(self, connection: "Connection") -> None:
+    def read_later(self, connection: Connection) -> None:
         """Start the read timeout for an incomplete request."""
         self.reading[connection] = None
         if self._timer is None:
@@ -155,7 +155,7 @@ class Server:
         for number in range(self._crowd):
             try:
                 accepted, _ = listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 self._crowd = max(number, 1)
                 return
             except OSError as error:  # out of descriptors or memory
@@ -247,7 +247,7 @@ class Connection:
         self._server.lingering.discard(self)
         self._close()
 
-    def cancel(self) -> "asyncio.Task[None] | None":
+    def cancel(self) -> asyncio.Task[None] | None:
         """Disconnect and cancel the request. Return its task, if any."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
@@ -258,7 +258,7 @@ class Connection:
     def _on_readable(self) -> None:
         try:
             data = self._socket.recv(READ_BYTES)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             data = None
         except OSError:
             self.abort()
@@ -298,7 +298,7 @@ class Connection:
         """Discard input from a refused client."""
         try:
             data = self._socket.recv(READ_BYTES)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError:
             data = b""
@@ -348,7 +348,7 @@ class Connection:
         """Write the frame and close, within the write timeout."""
         try:
             sent = self._socket.send(frame)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             sent = 0
         except OSError:
             sent = len(frame)  # the client has disconnected

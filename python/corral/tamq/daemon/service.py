@@ -45,7 +45,7 @@ def lock_file(path: Path, what: str) -> int:
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         handle = sockets.lock(path)
-    except (FileExistsError, NotADirectoryError):
+    except FileExistsError, NotADirectoryError:
         raise StorageError(
             f"{path.parent} is not a folder",
             hint="TAMQ_STATE_DIR and TAMQ_SOCKET need folders: name another, or move the file away",

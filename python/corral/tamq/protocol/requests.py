@@ -37,7 +37,7 @@ class MessageId:
         return f"{self.row}-{self.token.hex()}"
 
     @classmethod
-    def parse(cls, value: object, field: str = "message_id") -> "MessageId":
+    def parse(cls, value: object, field: str = "message_id") -> MessageId:
         match = _MESSAGE_ID.match(value) if isinstance(value, str) else None
         if match is None:
             raise InvalidRequestError(
@@ -59,7 +59,7 @@ class Send:
     metadata: str | None = None  # compact JSON
 
     @classmethod
-    def parse(cls, fields: Fields) -> "Send":
+    def parse(cls, fields: Fields) -> Send:
         """Validate a request's fields. Sizes are in UTF-8 bytes."""
         return cls(
             client_id=required_text(fields, "client_id", frames.ID_MAX_BYTES),
@@ -85,7 +85,7 @@ class Register:
     policy: Policy
 
     @classmethod
-    def parse(cls, fields: Fields) -> "Register":
+    def parse(cls, fields: Fields) -> Register:
         return cls(
             repos=_parse_repos(fields),
             terminal=_parse_terminal(fields),
@@ -108,7 +108,7 @@ class Page:
     bodies: bool = False
 
     @classmethod
-    def parse(cls, fields: Fields) -> "Page":
+    def parse(cls, fields: Fields) -> Page:
         state = optional_text(fields, "state", 32)
         if state is not None and state not in list(State):
             raise InvalidRequestError(f"state: must be one of {', '.join(State)}")
@@ -130,7 +130,7 @@ class Retry:
     why: str
 
     @classmethod
-    def parse(cls, fields: Fields) -> "Retry":
+    def parse(cls, fields: Fields) -> Retry:
         return cls(
             message=MessageId.parse(fields.get("message_id")),
             actor=optional_text(fields, "actor", frames.ID_MAX_BYTES) or "unknown",
@@ -146,7 +146,7 @@ class Rebind:
     why: str
 
     @classmethod
-    def parse(cls, fields: Fields) -> "Rebind":
+    def parse(cls, fields: Fields) -> Rebind:
         return cls(
             message=MessageId.parse(fields.get("message_id")),
             endpoint_id=optional_text(fields, "endpoint_id", frames.ID_MAX_BYTES),
@@ -264,7 +264,7 @@ def _encode_object(name: str, value: object) -> str:
         raise InvalidRequestError(f"{name}: must be a JSON object")
     try:
         return frames.compact(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise InvalidRequestError(f"{name}: must be valid JSON and Unicode") from None
 
 

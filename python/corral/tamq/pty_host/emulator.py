@@ -97,7 +97,7 @@ def _translate_sequence(match: re.Match[str]) -> str:
     return text
 
 
-def _render_row(cells: "StaticDefaultDict[int, Char]", columns: int) -> Line:
+def _render_row(cells: StaticDefaultDict[int, Char], columns: int) -> Line:
     text = ""
     faint: list[int] = []
     reverse: list[int] = []

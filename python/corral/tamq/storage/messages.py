@@ -56,7 +56,7 @@ class Unsure:
     unread: bool
 
     @classmethod
-    def of(cls, found: list[sqlite3.Row]) -> "Unsure":
+    def of(cls, found: list[sqlite3.Row]) -> Unsure:
         return cls(
             attempts=tuple(row["serial"] for row in found),
             unread=any(row["unread"] for row in found),

@@ -194,7 +194,7 @@ class Injector:
                 self._unread.append((wake.message_id, number))
         return injection
 
-    async def _run_with_timeout(self, attempt: "_Attempt", wake: Wake) -> Injection:
+    async def _run_with_timeout(self, attempt: _Attempt, wake: Wake) -> Injection:
         try:
             async with asyncio.timeout(INJECT_MAX_MS / 1000):
                 async with self._port.exclusive():

@@ -97,7 +97,7 @@ def terminal_at(path: str) -> Tty | None:
     try:
         unread = struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, b"\0" * 4))[0]
         return Tty(os.fstat(fd).st_rdev, line_mode(fd), unread)
-    except (OSError, termios.error):
+    except OSError, termios.error:
         return None
     finally:
         os.close(fd)

@@ -43,7 +43,7 @@ class PtyTerminal(Terminal):
         try:
             answer = await self._looking.request({"op": "readiness", "wake": wake_fields})
             return hostwire.parse_readiness(answer)
-        except (TamqError, ValueError, KeyError):
+        except TamqError, ValueError, KeyError:
             # The session may have ended during the request.
             return self._check_processes() or Readiness(Ready.UNREACHABLE, "host_silent")
 

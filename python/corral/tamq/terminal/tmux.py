@@ -51,7 +51,7 @@ _NO_SERVER: Final = ("no server running", "error connecting", "server exited", "
 _NO_PANE: Final = ("can't find pane", "can't find window", "can't find session")
 
 # One lock per pane, shared by all terminals opened on it.
-_locks: "weakref.WeakValueDictionary[tuple[str, str], asyncio.Lock]" = weakref.WeakValueDictionary()
+_locks: weakref.WeakValueDictionary[tuple[str, str], asyncio.Lock] = weakref.WeakValueDictionary()
 
 
 class TmuxTerminal(Terminal):

@@ -100,7 +100,7 @@ def shows_collapsed(view: View, paste: Paste, profile: Profile) -> bool:
     return False
 
 
-def squeeze_pattern(profile: Profile) -> "re.Pattern[str]":
+def squeeze_pattern(profile: Profile) -> re.Pattern[str]:
     """Return the collapsed-paste pattern, adapted to squeezed text."""
     assert profile.collapsed is not None  # noqa: S101  the caller asked
     return re.compile(profile.collapsed.pattern.replace(" ", ""))

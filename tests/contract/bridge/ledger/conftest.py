@@ -118,7 +118,7 @@ def one_target(
 
 
 @pytest_asyncio.fixture(loop_scope="session")
-async def sql(target: Target) -> AsyncIterator["asyncpg.Connection[asyncpg.Record]"]:
+async def sql(target: Target) -> AsyncIterator[asyncpg.Connection[asyncpg.Record]]:
     """A connection of the test's own."""
     made = await asyncpg.connect(target.dsn)
     try:

@@ -117,7 +117,7 @@ async def test_metrics_tell_states_and_ages_without_rooms_or_users(one_target):
     assert "example.org" not in text
 
 
-def run(target: Target, folder: Path, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def run(target: Target, folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """As a process, with the settings of a service."""
     config = {
         "homeserver_url": "http://127.0.0.1:1", "server_name": "example.org", "as_token": "a",

@@ -34,7 +34,7 @@ async def behind(
         yield Target(dsn, pooled)
 
 
-async def stop(task: "asyncio.Task[None]") -> None:
+async def stop(task: asyncio.Task[None]) -> None:
     task.cancel()
     with suppress(asyncio.CancelledError):
         await task

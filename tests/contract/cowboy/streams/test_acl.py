@@ -28,7 +28,7 @@ pytestmark = pytest.mark.suite("ci")
 PACKAGE = Path(__file__).resolve().parents[4] / "python" / "corral"
 
 
-def command(client: "redis.Redis", *words: str) -> Any:
+def command(client: redis.Redis, *words: str) -> Any:
     """One command; the client's own method has no types."""
     run: Callable[..., Any] = client.execute_command
     return run(*words)
@@ -38,13 +38,13 @@ def command(client: "redis.Redis", *words: str) -> Any:
 class Deployment:
     topology: Topology
     server: RedisServer
-    admin: "redis.Redis"
+    admin: redis.Redis
 
     @property
     def identities(self) -> list[str]:
         return sorted(self.topology.rendered["identities"])
 
-    def client(self, identity: str, protocol: int = 3) -> "redis.Redis":
+    def client(self, identity: str, protocol: int = 3) -> redis.Redis:
         return self.server.client(self.topology.login(identity), protocol=protocol)
 
     def run(self, identity: str, *words: str) -> Any:

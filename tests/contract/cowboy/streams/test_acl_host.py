@@ -36,7 +36,7 @@ KEYS = [f"{owner}:{part}" for owner in (*OWNERS, *LOOKALIKES) for part in policy
 @dataclass(frozen=True)
 class Host:
     server: RedisServer
-    admin: "redis.Redis"
+    admin: redis.Redis
     secrets: dict[str, str]  # credential -> secret
 
     @property

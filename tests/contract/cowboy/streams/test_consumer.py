@@ -55,7 +55,7 @@ class Attached:
         self._wire = wire
         self.reader: Reader
 
-    async def attach(self) -> "Attached":
+    async def attach(self) -> Attached:
         found = await self.settler.attach(UUID, 1, take_over=False)
         if found.uuid != UUID:
             await self.settler.claim_ledger(found.uuid, UUID, 1, 1)

@@ -97,7 +97,7 @@ class Host:
         namespace = {"version": 1, "name": "corral-test", "path": "/run/netns/corral-test"}
         (topology.config_dir / "namespace.json").write_text(json.dumps(namespace))
 
-    def run(self, *words: str, nobody: bool = False) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str, nobody: bool = False) -> subprocess.CompletedProcess[str]:
         """A command outside of the namespace, with no variable that says where Redis is."""
         command = [sys.executable, "-m", "corral.cowboy.main", *words]
         if nobody:
@@ -117,7 +117,7 @@ class Host:
         (report,) = as_json(done)["agents"]
         return {one["check"]: (one["result"], one["text"]) for one in report["checks"]}
 
-    def beside(self, command: list[str], **more: str) -> "subprocess.CompletedProcess[str]":
+    def beside(self, command: list[str], **more: str) -> subprocess.CompletedProcess[str]:
         """Runs a command outside of the namespace, while Redis runs in it."""
         _, server = find_server("redis")
         environment = {
@@ -155,7 +155,7 @@ def may_make_namespaces() -> bool:
     return os.geteuid() == 0 and done.returncode == 0
 
 
-def as_json(done: "subprocess.CompletedProcess[str]") -> Any:
+def as_json(done: subprocess.CompletedProcess[str]) -> Any:
     assert done.stdout, done.stderr
     return json.loads(done.stdout)
 

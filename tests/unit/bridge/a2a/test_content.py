@@ -143,7 +143,9 @@ def test_texts_that_evidence_separates_are_never_fused(texts, evidence):
         }
         artifacts += [artifact | marks[evidence]] if evidence in marks else [parts(CALL), artifact]
     titles = [f"r{number}:\n" * (evidence == "name") for number in range(len(texts))]
-    assert reply(artifacts=artifacts)[0] == "\n\n".join(map(str.__add__, titles, texts))
+    assert reply(artifacts=artifacts)[0] == "\n\n".join(
+        map(str.__add__, titles, texts, strict=True)
+    )
 
 
 def test_a_file_in_the_history_is_kept_though_text_follows_it():

@@ -96,7 +96,7 @@ class FakeDaemon:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
 
-    def __enter__(self) -> "FakeDaemon":
+    def __enter__(self) -> FakeDaemon:
         self._thread.start()
         self._server = ControlServer(self._path, dict.fromkeys(self.answers, self._answer))
         asyncio.run_coroutine_threadsafe(self._server.start(), self._loop).result(10)

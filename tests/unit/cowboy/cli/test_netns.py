@@ -41,7 +41,7 @@ HOLD = (
 )
 
 
-def in_a_new_namespace(folder: Path, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def in_a_new_namespace(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Runs ENTER outside of a namespace whose name is `there` in the folder."""
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "python")}
     return subprocess.run(

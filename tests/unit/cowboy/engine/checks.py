@@ -56,7 +56,7 @@ DISTANCES = _distances()
 class Checks:
     """Remembers what was committed, to compare it with what comes next."""
 
-    def __init__(self, model: "ModelDeployment") -> None:
+    def __init__(self, model: ModelDeployment) -> None:
         self._model = model
         self.rows: dict[int, Turn] = {}
         self.ever: dict[int, Turn] = {}  # the last of each row, purged ones too

@@ -22,7 +22,7 @@ from tests.unit.cowboy.engine.samples import source_config
 class ModelDeployment:
     """Starts with Redis attached and a runner connected; `changes` are settings of the source."""
 
-    open_ones: ClassVar[list["ModelDeployment"]] = []  # `conftest` closes what a test leaves
+    open_ones: ClassVar[list[ModelDeployment]] = []  # `conftest` closes what a test leaves
 
     def __init__(self, *, started: bool = True, **changes: Any) -> None:
         self.config = source_config(**changes)

@@ -53,7 +53,7 @@ channels = st.sampled_from([b"red", b"blue", None])
 ticks = st.sampled_from([True, True, True, False])  # whether the event has a tick of its own
 
 
-def _when(condition: Callable[["SourceMachine"], object]) -> Callable[..., Callable[..., object]]:
+def _when(condition: Callable[[SourceMachine], object]) -> Callable[..., Callable[..., object]]:
     return precondition(lambda self: bool(condition(self)))
 
 

@@ -308,7 +308,7 @@ def test_faults_are_found_in_any_run(seed: int, spoil: Spoil) -> None:
     evidence = clean(seed, 150)
     try:
         spoil(evidence, random.Random(seed))
-    except (IndexError, AssertionError):
+    except IndexError, AssertionError:
         return  # this run has nothing that could be spoilt in this way
     assert SPOILS[spoil] in rules(evidence)
 

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.suite("ci")
 PROGRAM = [sys.executable, "-S", "-E", "-I", scripted.__file__]
 
 
-def run(prompt: bytes, effects: Path, turn: str = "t.1") -> "subprocess.CompletedProcess[bytes]":
+def run(prompt: bytes, effects: Path, turn: str = "t.1") -> subprocess.CompletedProcess[bytes]:
     environment = {scripted.EFFECTS: str(effects), "CORRAL_TURN_ID": turn, "CORRAL_ENTRY_ID": "1-1"}
     return subprocess.run(PROGRAM, input=prompt, capture_output=True, env=environment, timeout=20)
 

@@ -50,7 +50,7 @@ class Gate:
             self.queue.writer, self.queue.deliverer, self.registry, self.queue.clock
         )
 
-    def ask(self, request: Send) -> "asyncio.Future[dict[str, Any]]":
+    def ask(self, request: Send) -> asyncio.Future[dict[str, Any]]:
         coming: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
 
         def answered(answer: object, error: BaseException | None) -> None:

@@ -80,7 +80,7 @@ class Schedule:
     offline_job: str | None = None  # the run with which its agent's outage was reported
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "Schedule":
+    def of(cls, row: Mapping[str, Any]) -> Schedule:
         return cls(
             **{column.name: row[column.name] for column in fields(cls) if column.name in row}
         )

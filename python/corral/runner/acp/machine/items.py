@@ -33,7 +33,7 @@ class Origin:
         """Whether this prompt is the request named `task`, or a retry. "" matches nothing."""
         return bool(task) and task in (self.task, self.account)
 
-    def shares_task(self, other: "Origin") -> bool:
+    def shares_task(self, other: Origin) -> bool:
         """Whether two prompts are the same, or are attempts at the same named request.
 
         Not every sender of requests names them.
@@ -73,7 +73,7 @@ class OpenCall:
     facts: dict[str, str] = field(default_factory=dict)
     command_lines: list[str] = field(default_factory=list)  # an update may have only a title
     background_key: str = ""  # the vendor's name for it, once it runs in the background
-    item: "Command | None" = None  # that has its processes
+    item: Command | None = None  # that has its processes
 
     @property
     def runs_command(self) -> bool:

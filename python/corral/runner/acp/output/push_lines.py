@@ -22,7 +22,7 @@ class PushLines:
         self,
         agent: str,
         source: str,
-        pushes: "PushReports | None",
+        pushes: PushReports | None,
         work: WorkStore,
         find_channel: Callable[[str], Channel],
     ) -> None:

@@ -96,7 +96,7 @@ class TextBuffer:
         redacted = self._secrets.redact(written)
         if redacted != written:
             self.text[start:] = redacted
-            unchanged = sum(takewhile(bool, map(operator.eq, written, redacted)))
+            unchanged = sum(takewhile(bool, map(operator.eq, written, redacted, strict=False)))
             self.passages.merge_from(start + unchanged, len(self.text))
 
     def _end_paragraph(self) -> None:

@@ -137,7 +137,7 @@ class Transcript:
         """Redact these files' secrets from all further output of the conversation."""
         self._secrets.add_private_texts(texts, plain_words)
 
-    def adopt_tool_calls(self, earlier: "Transcript") -> None:
+    def adopt_tool_calls(self, earlier: Transcript) -> None:
         """Take over the open tool calls, because a permission request may only name one."""
         self._tool_calls = earlier._tool_calls | self._tool_calls
 

@@ -61,7 +61,7 @@ class Unanswered:
                     record = Record(**json.loads(path.read_bytes()))
                     self._records[record.approval] = record
                     self.close(record.approval, RESTARTED)
-                except (OSError, ValueError, TypeError):
+                except OSError, ValueError, TypeError:
                     _log.error("question_unreadable", path=str(path))
 
     def add(self, record: Record) -> None:

@@ -49,5 +49,5 @@ def _parse_line(line: bytes) -> object:
     """A damaged line stays in the list, so that the room is told of a refusal."""
     try:
         return json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None

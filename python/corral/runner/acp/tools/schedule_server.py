@@ -109,7 +109,7 @@ def _call_tool(name: object, arguments: Any, spool: Path) -> tuple[str, bool]:
         return "Refused: this works only while you are answering a message.", True
     except (OSError, ValueError) as error:
         return f"Refused: {error}.", True
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return "Refused: the bridge's list of schedules cannot be read.", True
     return f"{ACCEPTED} {timing}".strip(), False
 

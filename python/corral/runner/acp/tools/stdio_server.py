@@ -49,7 +49,7 @@ def serve(tools: Sequence[object], call_tool: CallTool) -> None:
     for line in sys.stdin.buffer:
         try:
             message = json.loads(line) if line.strip() else {}
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             message = None
         if response := respond(message, tools, call_tool):
             sys.stdout.write(json.dumps(response) + "\n")

@@ -243,7 +243,7 @@ def _is_whole_file(passage: str, path: str, cwd: Path | None) -> bool:
     """Guess by their sizes whether the passage is the file's whole content."""
     try:
         return ((cwd or Path("/")) / path).stat().st_size == len(passage.encode())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

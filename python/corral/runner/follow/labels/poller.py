@@ -162,7 +162,7 @@ class LabelPoller:
         new = LabelRecord(label, identify_repository(route))
         try:
             stored = named_json.decode(LabelRecord, json.loads(self._locate(project).read_bytes()))
-        except (FileNotFoundError, TypeError, ValueError):
+        except FileNotFoundError, TypeError, ValueError:
             return new
         return stored if (stored.label, stored.repository) == (label, new.repository) else new
 

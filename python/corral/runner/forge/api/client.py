@@ -160,7 +160,7 @@ class Client:
                     return ""  # the job wrote none, or it has expired
                 stored.raise_for_status()
                 return await _read_tail(stored)
-        except (aiohttp.ClientError, OSError, ValueError):
+        except aiohttp.ClientError, OSError, ValueError:
             host = printable(url.host or "")
             message = f"could not download the log from {host}"
             hint = f"if a proxy or firewall limits the runner's hosts, allow {host}"

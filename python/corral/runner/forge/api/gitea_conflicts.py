@@ -98,7 +98,7 @@ def _merge_file(files: list[Any], *, may_be_renamed: bool) -> bool | None:
         variables = {"PATH": os.environ.get("PATH", os.defpath)}
         try:
             status = subprocess.call(command, cwd=folder, env=variables, timeout=MERGE_TIMEOUT_S)
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return None
     if not 0 <= status <= _CONFLICTS_MAX:
         return None

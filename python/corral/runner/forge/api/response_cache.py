@@ -43,7 +43,7 @@ class ResponseCache:
         try:
             response = JsonResponse(**json.loads(path.read_bytes()))
             path.touch()
-        except (OSError, TypeError, ValueError):
+        except OSError, TypeError, ValueError:
             return None
         return response
 

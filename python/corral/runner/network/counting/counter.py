@@ -53,7 +53,7 @@ class Counter:
         self._gate = spec["path"] + GATE_SUFFIX
         self._bell = spec["path"] + BELL_SUFFIX
 
-    async def open_call(self, request: ModelRequest, api_url: str) -> "Call | None":
+    async def open_call(self, request: ModelRequest, api_url: str) -> Call | None:
         """Return the call unless there is nothing to count. Under a cap, this may wait or raise."""
         if self.is_capped and (obstacle := request.find_obstacle()):
             raise CallRefusedError(
@@ -86,7 +86,7 @@ class Counter:
     def locate_journal(self, account: str) -> str:
         return f"{self._folder}/{account}{JOURNAL_SUFFIX}"
 
-    def _start(self, account: str, request: ModelRequest, api_url: str) -> "Call | None":
+    def _start(self, account: str, request: ModelRequest, api_url: str) -> Call | None:
         try:
             return Call(self, account, request, api_url)
         except OSError as error:
@@ -114,7 +114,7 @@ class Counter:
     def _read_gate(self) -> Gate | None:
         try:
             return Gate(*json.loads(_read_from(self._gate, 0)))
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return None
 
     def _count_unpriced(self, gate: Gate) -> int:

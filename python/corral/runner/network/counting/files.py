@@ -55,5 +55,5 @@ def parse_entries(journal: bytes) -> Iterator[Entry]:
         try:
             call, is_final, fields = json.loads(line)
             yield Entry(call, is_final, None if fields is None else Usage(**fields))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             continue

@@ -90,6 +90,6 @@ class ModelRequest:
     def _parse_body(self) -> dict[str, object]:
         try:
             fields = json.loads(self.body or b"")
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return {}
         return fields if isinstance(fields, dict) else {}

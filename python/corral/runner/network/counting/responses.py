@@ -133,7 +133,7 @@ def _parse_events(value: bytes) -> list[Fields]:
     """Gemini streams a JSON list unless it is asked for events."""
     try:
         parsed = json.loads(value.removeprefix(b"data:"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     events = parsed if isinstance(parsed, list) else [parsed]
     return [event for event in events if isinstance(event, dict)]
@@ -146,7 +146,7 @@ def _parse_last_usage(value: bytes) -> list[Fields]:
         return []
     try:
         usage, _ = json.JSONDecoder().raw_decode(value[found[-1].end() :].decode(errors="replace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     return [{found[-1][1].decode(): usage}]
 

@@ -103,7 +103,7 @@ def _place_file(root: Path, member: tarfile.TarInfo, content: bytes, unpacked: T
         return
     try:
         _create_file(target, member, content)
-    except (FileExistsError, NotADirectoryError):
+    except FileExistsError, NotADirectoryError:
         if not _has_content(target, content):  # such as a hook that each clone gets
             unpacked.left_out[member.name] = _IN_THE_WAY
     except OSError as error:
@@ -125,5 +125,5 @@ def _create_file(target: Path, member: tarfile.TarInfo, content: bytes) -> None:
 def _has_content(file: Path, content: bytes) -> bool:
     try:
         return read_regular_file(file, len(content) + 1)[0] == content
-    except (NotRegularError, OSError):
+    except NotRegularError, OSError:
         return False

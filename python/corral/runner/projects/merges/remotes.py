@@ -37,7 +37,7 @@ class Remote(NamedTuple):
     name: str
     url: str = ""
 
-    async def find_push_target(self) -> "Remote":
+    async def find_push_target(self) -> Remote:
         url = await self.clone.run("remote", "get-url", "--push", "--", self.name)
         if url == await self.clone.run("remote", "get-url", "--", self.name):
             return self

@@ -248,7 +248,7 @@ class MergeWatch:
         crashpoint(crashpoints.MOVING)
         try:
             await moves.check_out(clone, move)
-        except (CommandError, OSError):
+        except CommandError, OSError:
             await clone.remove_locks()
         crashpoint(crashpoints.CHECKED_OUT)
         await self._settle_move()
