@@ -1,4 +1,4 @@
-"""Every option of release 0.10 still exists, and accepts its old example and default."""
+"""Every option of release 0.11 still exists, and accepts its old example and default."""
 
 import json
 
@@ -22,6 +22,6 @@ ACCEPTED = """
 
 
 def test_released_options_are_accepted():
-    file = nix.SAMPLES / "options-0.10.json"
+    file = nix.SAMPLES / "options-0.11.json"
     accepted = hosts.one("[ ]", ACCEPTED.replace("FILE", str(file)))
     assert set(accepted) == set(json.loads(file.read_text()))

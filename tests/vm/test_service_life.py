@@ -1,7 +1,7 @@
 """An ordinary user follows the README and the manual in one clone, and never cleans up.
 
 The user starts on release 0.4, adds a sandbox on 0.5, upgrades, changes the service, and rolls
-back: to 0.10 with the current data, and to 0.4 with its backup.
+back: to 0.11 with the current data, and to 0.4 with its backup.
 The agents have accounts on a Synapse that is a system unit of the guest.
 """
 

@@ -34,6 +34,7 @@ HOSTS = {
     "0.8": HERE / "upgraded-continuing.nix",
     "0.9": HERE / "upgraded-continuing.nix",
     "0.10": HERE / "upgraded-continuing.nix",
+    "0.11": HERE / "upgraded-continuing.nix",
 }
 # What the host becomes, if it gets a setting that the release lacks.
 UPGRADED_HOSTS = HOSTS | {"0.6": HERE / "upgraded-continuing.nix"}

@@ -1,6 +1,6 @@
 """List the public interface of the `corral` on the path: names, parameters, commands, settings.
 
-`interface-0.10.json` is this program's output for release 0.10, and never changes. The Python
+`interface-0.11.json` is this program's output for release 0.11, and never changes. The Python
 names are those of docs/reference/python-api.md. Hidden commands are left out.
 """
 
@@ -14,6 +14,7 @@ import json
 import pkgutil
 import re
 import sys
+from annotationlib import Format
 
 PROGRAMS = {
     "corral": "corral.main",
@@ -51,7 +52,7 @@ def parameters(value) -> list[str]:
     if hasattr(value, "__members__") or value is json.encoder.encode_basestring:
         return []
     try:
-        found = inspect.signature(value).parameters.values()
+        found = inspect.signature(value, annotation_format=Format.STRING).parameters.values()
     except TypeError, ValueError:
         return []
     return [

@@ -24,6 +24,7 @@ RELEASES = {
     "0.8": "27b377fe",
     "0.9": "61e9e58e",
     "0.10": "6eb0c8bd",
+    "0.11": "39e507bb",
 }
 NEWEST = list(RELEASES)[-1]  # the only one that a rollback or a running peer may have
 # The releases call these two, which some builds of Python lack. The numbers are Linux's.

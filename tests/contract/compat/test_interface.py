@@ -1,4 +1,4 @@
-"""What the manual of release 0.10 shows keeps working, and so does what stored data names."""
+"""What the manual of release 0.11 shows keeps working, and so does what stored data names."""
 
 import functools
 import importlib
@@ -19,7 +19,7 @@ from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.suite("quick")
 
-RELEASED = json.loads(Path(__file__).with_name("interface-0.10.json").read_text())
+RELEASED = json.loads(Path(__file__).with_name("interface-0.11.json").read_text())
 # The manual, or an installed unit, runs these with `python -m`.
 MODULES = (
     *("local.demo", "local.up", "local.say", "local.testing.a2a_agent", "overview.main"),

@@ -1,4 +1,4 @@
-"""A sandboxed service with open work goes from a release to the current code, and to 0.10.
+"""A sandboxed service with open work goes from a release to the current code, and to 0.11.
 
 The steps are those of docs/how-to/upgrade.md, except that nobody waits for the work to end.
 """

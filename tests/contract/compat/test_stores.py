@@ -48,7 +48,7 @@ def release(request, tmp_path_factory):
 @pytest.mark.suite("ci")
 @pytest.mark.parametrize("release", [NEWEST], indirect=True)
 @pytest.mark.parametrize(
-    ("service", "count"), [("bridge", 48), ("cowboy", 3), ("gateway", 12), ("tamq", 2)]
+    ("service", "count"), [("bridge", 52), ("cowboy", 3), ("gateway", 13), ("tamq", 2)]
 )
 def test_released_migrations_are_unchanged_and_come_first(release, service, count):
     def read_migrations(root):
