@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from tests.vm import debian, servers
-from tests.vm.build import copy_interpreter, make_environment, python_version, step
+from tests.vm.build import PYTHON_HOME, install_python, make_environment, step
 from tests.vm.cache import locked, used
 from tests.vm.cpio import Archive
 from tests.vm.debian import Release, VmError
@@ -30,7 +30,7 @@ REQUIREMENTS = [ROOT / "python/requirements" / name for name in ("runtime.txt", 
 PREFIX = "opt/corral"  # where the services' Python environment is, in the machine
 DISK_BYTES = 2 * 1024**3
 INODES = 100_000
-BUILT = "image.json"  # written last
+BUILT = "built"  # written last
 # Where root's images are: only root can build one, and every user runs machines of it.
 SHARED = Path("/var/cache/corral/vm")
 # What a disk, a console and a network card of the machine need before the root is mounted.
@@ -43,7 +43,6 @@ class Image:
     """A built image. `accounts` has its passwd, group and shadow, which a payload extends."""
 
     folder: Path
-    python: str  # the version of the machine's interpreter, such as 3.13
 
     @property
     def disk(self) -> Path:
@@ -62,11 +61,9 @@ class Image:
         return self.folder / "accounts"
 
     @property
-    def interpreter(self) -> list[str]:
-        """The command that runs the guest's Python on this host."""
-        libraries = self.folder / "python/lib"
-        loader = [str(libraries / "ld-linux-x86-64.so.2"), "--library-path", str(libraries)]
-        return [*loader, str(self.folder / "python/bin/python")]
+    def interpreter(self) -> Path:
+        """A copy of the guest's Python, with which any user can compile a payload on this host."""
+        return self.folder / "python/bin/python"
 
 
 def cache_folder() -> Path:
@@ -96,18 +93,14 @@ def image(say: SAY, *, rebuild: bool = False) -> Image:
     folder = cache_folder() / name
     folder.parent.mkdir(parents=True, exist_ok=True)
     if os.geteuid() != 0 and not rebuild and (SHARED / name / BUILT).exists():
-        return _read(SHARED / name)
+        return Image(SHARED / name)
     with locked(folder.with_suffix(".lock")):
         if rebuild:
             shutil.rmtree(folder, ignore_errors=True)
         if not (folder / BUILT).exists():
             _build(folder, release, say)
     used(folder)
-    return _read(folder)
-
-
-def _read(folder: Path) -> Image:
-    return Image(folder, **json.loads((folder / BUILT).read_text(encoding="utf-8")))
+    return Image(folder)
 
 
 def listed(name: str) -> list[str]:
@@ -134,8 +127,8 @@ def _build(folder: Path, release: Release, say: SAY) -> None:
     _install_packages(tree, release)
     say(f"  packages after {time.monotonic() - began:.0f} s")
     _set_nixos_defaults(tree)
-    python = python_version(tree)
-    copy_interpreter(tree, work / "python")
+    install_python(tree)
+    shutil.copytree(tree / PYTHON_HOME, work / "python", symlinks=True)
     make_environment(tree, PREFIX, REQUIREMENTS)
     servers.install(tree)
     say(f"  servers after {time.monotonic() - began:.0f} s")
@@ -148,7 +141,7 @@ def _build(folder: Path, release: Release, say: SAY) -> None:
     say(f"  configured after {time.monotonic() - began:.0f} s")
     _make_disk(tree, work / "root.ext4")
     shutil.rmtree(tree)
-    (work / BUILT).write_text(json.dumps({"python": python}), encoding="utf-8")
+    (work / BUILT).touch()
     work.rename(folder)
     say(f"image built in {time.monotonic() - began:.0f} s: {folder}")
 

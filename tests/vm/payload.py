@@ -12,7 +12,7 @@ from pathlib import Path
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from tests.vm.build import COMPILE, step
+from tests.vm.build import COMPILE, PYTHON, step
 from tests.vm.cache import locked, used
 from tests.vm.cpio import Archive
 from tests.vm.declared import SYSTEM_PROFILE, core_programs
@@ -219,7 +219,7 @@ def _numbers(lines: list[str], wanted: dict[str, int | None]) -> dict[str, int]:
 
 
 def _add_code(archive: Archive, image: Image, cache: Path) -> None:
-    packages = f"{PREFIX}/lib/python{image.python}/site-packages"
+    packages = f"{PREFIX}/lib/python{PYTHON}/site-packages"
     code = compiled(image, ROOT / "python" / "corral", f"/{packages}/corral", cache)
     _add_tree(archive, code, f"{TOP}{packages}/corral")
     programs = compiled(image, HERE / "programs", f"/{packages}/tests/vm/programs", cache)
@@ -260,7 +260,7 @@ def compiled(image: Image, source: Path, place: str, cache: Path) -> Path:
                 copy = work / file.relative_to(source)
                 copy.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(file, copy)
-            step([*image.interpreter, *COMPILE, "-s", work, "-p", place, work])
+            step([image.interpreter, *COMPILE, "-s", work, "-p", place, work])
             work.rename(folder)
         used(folder)
     return folder

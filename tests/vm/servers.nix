@@ -209,7 +209,7 @@ in
         path = [ pkgs.coreutils ];
         restartTriggers = [ config.environment.etc."matrix-synapse/homeserver.json".source ];
         # The guest has PyYAML, which `python3.withPackages` would bring, only here.
-        environment.PYTHONPATH = "/opt/synapse/lib/python3.13/site-packages";
+        environment.PYTHONPATH = "/opt/synapse/lib/python3.14/site-packages";
         preStart = ''
           if [ ! -e ${signingKey} ]; then
             umask 077

@@ -21,9 +21,10 @@ from tests import suites
 from tests.contract.compat.releases import NEWEST, extract_release, list_since
 from tests.nix.render.places import OURS
 from tests.vm import container, timed_retry, unpushed_work
-from tests.vm.image import HERE, PREFIX, ROOT, image
+from tests.vm.build import PYTHON
+from tests.vm.image import HERE, PREFIX, ROOT
 from tests.vm.payload import SYSTEM_PROFILE, WRAPPER, File
-from tests.vm.scenario import NONE_YET, Scenario, prepared, render, say
+from tests.vm.scenario import NONE_YET, Scenario, prepared, render
 
 HOSTS = {
     "0.3": HERE / "upgraded.nix",
@@ -64,7 +65,7 @@ def render_release(release, folder, file=None):
 
 def install_release(host, source):
     """Point the host's programs to an environment with the release, and the image's libraries."""
-    packages = f"lib/python{image(say).python}/site-packages"
+    packages = f"lib/python{PYTHON}/site-packages"
     texts = {"pyvenv.cfg": "home = /usr/bin\n", f"{packages}/pinned.pth": f"/{PREFIX}/{packages}\n"}
     for file in (source / "corral").rglob("*"):
         if file.is_file() and "__pycache__" not in file.parts:
