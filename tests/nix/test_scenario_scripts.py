@@ -26,7 +26,7 @@ IMPORTS = "from driver_names import Machine, start_all, subtest  # noqa: F401\n"
 def checkers():
     subprocess.run([ROOT / "corral", "setup", "--env", "ty"], check=True)
     return (
-        [f"{VENV}-ty/bin/ty", "check", f"--python={VENV}-ty", "--python-version=3.13"],
+        [f"{VENV}-ty/bin/ty", "check", f"--python={VENV}-ty", "--python-version=3.14"],
         [sys.executable, "-m", "ruff", "check", "--isolated", "--select=F"],
     )
 
@@ -61,7 +61,7 @@ def test_every_scenario_passes(checkers, tmp_path):
     [
         ("log = 'git log'", "rebinds log"),
         ("def retry(): pass", "rebinds retry"),
-        ("machine.succeed('true', timeout=0.5)", "invalid-argument-type"),
+        ("machine.succeed('true', timeout=60)", "invalid-argument-type"),
         ("server.start()", "unresolved-reference"),
         ("import pytest", "unresolved-import"),
         ("import json", "imported but unused"),

@@ -6,6 +6,7 @@ import shlex
 import signal
 import sys
 from collections.abc import Sequence
+from datetime import timedelta
 from pathlib import Path
 
 from corral.core.errors import CorralError
@@ -16,7 +17,7 @@ from tests.vm.image import image
 from tests.vm.machine import Machine
 from tests.vm.scenario import Scenario, named, own, say
 
-START_S = 300  # that a host of somebody's own has until its shell is handed over
+START_TIMEOUT = timedelta(minutes=5)  # for a user's own host, until its shell is handed over
 # One that is started again and again is "activating" whenever it is looked at.
 NOT_UP = (
     "systemctl list-units --plain --no-legend --type=service --state=activating,failed"
@@ -119,7 +120,9 @@ def _shell(wanted: Scenario, seed: int, *, until_up: bool = False) -> int:
         for machine in run.machines:
             machine.succeed("true")
             if until_up:
-                _, state = machine.execute("systemctl is-system-running --wait", timeout=START_S)
+                _, state = machine.execute(
+                    "systemctl is-system-running --wait", timeout=START_TIMEOUT
+                )
                 say(f"{state.strip() or 'not up yet'}: systemctl says so of the whole host")
                 say(machine.execute(NOT_UP)[1].rstrip() or "every service that should run does")
         say("a root shell of the machine; end with exit or Control-D (the machine is then gone)")

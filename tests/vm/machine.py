@@ -2,7 +2,7 @@
 
 It offers only the methods that scenarios use, and only calls that mean the same in both drivers.
 Arguments whose position differs are keyword-only. Poll intervals differ too, so a scenario must not
-depend on them. All timeouts are in seconds.
+depend on them. A timeout is a `timedelta`, because that driver warns about a number.
 """
 
 import select
@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 
 from corral.local.servers.wait import sparing_pause_s
@@ -23,7 +24,7 @@ from tests.vm.settled import Settled
 from tests.vm.shell import MachineError, Shell
 
 BOOT_TIMEOUT_S = 300.0
-TIMEOUT_S = 900
+TIMEOUT = timedelta(minutes=15)
 SHOWN_MAX_CHARS = 160
 NOT_FOUND = 127  # the exit status of env, timeout or setpriv for a missing program
 
@@ -138,7 +139,7 @@ class Machine:
 
     # ---- commands ---------------------------------------------------------------------------
 
-    def execute(self, command: str, *, timeout: int | None = TIMEOUT_S) -> tuple[int, str]:
+    def execute(self, command: str, *, timeout: timedelta | None = TIMEOUT) -> tuple[int, str]:
         """Run a command as root with `set -euo pipefail`. Return its exit status and output.
 
         Raises MachineError if it uses a program or a path that the host would lack on NixOS.
@@ -146,7 +147,7 @@ class Machine:
         if paths := find_debian_paths(command):
             raise MachineError(f"`{command}` uses {paths[0]}, which does not exist on NixOS")
         shell = self._connected()
-        status, output = shell.run(command, TIMEOUT_S if timeout is None else timeout)
+        status, output = shell.run(command, (timeout or TIMEOUT).total_seconds())
         if shell.undeclared or status == NOT_FOUND:
             raise MachineError(
                 f"`{command}` calls an undeclared program {' '.join(shell.undeclared)}".strip(),
@@ -154,11 +155,11 @@ class Machine:
             )
         return status, output
 
-    def debug(self, command: str, timeout: int = TIMEOUT_S) -> tuple[int, str]:
+    def debug(self, command: str, timeout: timedelta = TIMEOUT) -> tuple[int, str]:
         """Like `execute`, with all of Debian's programs. Scenarios cannot use it on NixOS."""
-        return self._connected().run(f"PATH={DEBUG_PATH}; {command}", timeout)
+        return self._connected().run(f"PATH={DEBUG_PATH}; {command}", timeout.total_seconds())
 
-    def succeed(self, *commands: str, timeout: int | None = None) -> str:
+    def succeed(self, *commands: str, timeout: timedelta | None = None) -> str:
         """The commands' output. MachineError when one fails."""
         output = ""
         for command in commands:
@@ -168,7 +169,7 @@ class Machine:
             output += out
         return output
 
-    def fail(self, *commands: str, timeout: int | None = None) -> str:
+    def fail(self, *commands: str, timeout: timedelta | None = None) -> str:
         """The commands' output. MachineError when one succeeds."""
         output = ""
         for command in commands:
@@ -178,10 +179,10 @@ class Machine:
             output += out
         return output
 
-    def wait_until_succeeds(self, command: str, timeout: int = TIMEOUT_S) -> str:
+    def wait_until_succeeds(self, command: str, timeout: timedelta = TIMEOUT) -> str:
         return self._wait_for_status(command, timeout, lambda status: status == 0, "success")
 
-    def wait_until_fails(self, command: str, timeout: int = TIMEOUT_S) -> str:
+    def wait_until_fails(self, command: str, timeout: timedelta = TIMEOUT) -> str:
         return self._wait_for_status(command, timeout, lambda status: status != 0, "failure")
 
     # ---- units, files, sockets --------------------------------------------------------------
@@ -205,15 +206,15 @@ class Machine:
         if state != require_state:
             raise MachineError(f"{unit} is {state}, not {require_state}")
 
-    def wait_for_unit(self, unit: str, *, timeout: int = TIMEOUT_S) -> None:
+    def wait_for_unit(self, unit: str, *, timeout: timedelta = TIMEOUT) -> None:
         """Until it is active. MachineError at once when it failed, or when nothing starts it."""
         self._wait(lambda: self._is_active(unit), timeout, f"unit {unit}")
 
-    def wait_for_file(self, filename: str, timeout: int = TIMEOUT_S) -> None:
+    def wait_for_file(self, filename: str, timeout: timedelta = TIMEOUT) -> None:
         self.wait_until_succeeds(f"test -e {filename}", timeout)
 
     def wait_for_open_port(
-        self, port: int, addr: str = "localhost", timeout: int = TIMEOUT_S
+        self, port: int, addr: str = "localhost", timeout: timedelta = TIMEOUT
     ) -> None:
         self.wait_until_succeeds(f"nc -z {addr} {port}", timeout)
 
@@ -229,7 +230,7 @@ class Machine:
         if not isinstance(self._power, Container):
             raise MachineError("only a running container can receive a folder")
         unpack = [*self._power.enter(), "tar", "-x", "--no-same-owner", "-C", target]
-        self.debug(f"mkdir -p {target}", TIMEOUT_S)
+        self.debug(f"mkdir -p {target}", TIMEOUT)
         with subprocess.Popen(["tar", "-cC", source, "."], stdout=subprocess.PIPE) as packer:
             subprocess.run(unpack, stdin=packer.stdout, check=True)
 
@@ -257,7 +258,7 @@ class Machine:
             self._log("the root shell answers")
         return self._shell
 
-    def _timed(self, what: str, command: str, timeout: int | None) -> tuple[int, str]:
+    def _timed(self, what: str, command: str, timeout: timedelta | None) -> tuple[int, str]:
         began = time.monotonic()
         status, out = self.execute(command, timeout=timeout)
         took_s = time.monotonic() - began
@@ -265,7 +266,7 @@ class Machine:
         return status, out
 
     def _wait_for_status(
-        self, command: str, timeout: int, wanted: Callable[[int], bool], what: str
+        self, command: str, timeout: timedelta, wanted: Callable[[int], bool], what: str
     ) -> str:
         last = [""]
 
@@ -277,14 +278,15 @@ class Machine:
         return last[0]
 
     def _wait(
-        self, ask: Callable[[], bool], timeout: float, what: str, last: list[str] | None = None
+        self, ask: Callable[[], bool], timeout: timedelta, what: str, last: list[str] | None = None
     ) -> None:
+        timeout_s = timeout.total_seconds()
         began = asked = time.monotonic()
         while not ask():
             now = time.monotonic()
-            if now - began > timeout:
+            if now - began > timeout_s:
                 said = f"; it said: {last[0]}" if last else ""
-                raise MachineError(f"{self.name}: waited {timeout:g} s for {what}{said}")
+                raise MachineError(f"{self.name}: waited {timeout_s:g} s for {what}{said}")
             select.select([], [], [], sparing_pause_s(now - began, now - asked))
             asked = time.monotonic()
         self._log(f"waited for {what} ({time.monotonic() - began:.2f} s)")

@@ -18,6 +18,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -44,7 +45,7 @@ STANDARD = "standard"
 MACHINE = "machine"  # the name of one that is alone
 FRESH = frozenset({"first_boot", "bridge_first_boot"})
 ETC_SYSTEMD = "/etc/systemd/system"
-COLLECT_TIMEOUT_S = 60
+COLLECT_TIMEOUT = timedelta(minutes=1)
 NONE: Mapping[str, Settled] = {}
 # What explains a failure; each is asked of the machine, if it still answers.
 QUESTIONS = {
@@ -312,7 +313,10 @@ def _settled(one: Run) -> dict[str, Settled]:
             one.start_all()
             for machine in one.machines:
                 machine.wait_for_unit("multi-user.target")
-                machine.succeed("test $(systemctl is-system-running --wait) = running", timeout=300)
+                machine.succeed(
+                    "test $(systemctl is-system-running --wait) = running",
+                    timeout=timedelta(minutes=5),
+                )
                 prove_units(machine, one.scenario.hosts[machine.name])
             for machine in one.machines:
                 machine.freeze(places[machine.name])
@@ -357,6 +361,6 @@ def _ask(machine: Machine, kept: Path) -> None:
         answer = "the machine did not answer\n"
         if machine.booted:
             with contextlib.suppress(CorralError, OSError, ValueError):
-                status, answer = machine.debug(f"({command}) 2>&1", COLLECT_TIMEOUT_S)
+                status, answer = machine.debug(f"({command}) 2>&1", COLLECT_TIMEOUT)
                 answer += f"(exit status {status})\n" if status else ""
         (kept / name).write_text(answer, encoding="utf-8")

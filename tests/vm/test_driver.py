@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ def test_a_command_gives_its_status_and_output(sample: Machine) -> None:
     assert sample.execute("echo out; echo err >&2; exit 7") == (7, "out\n")
     assert sample.execute("false | true")[0] == 1  # pipefail, as with the other driver
     assert sample.execute("printf 'a\\0ü\\n\\n'") == (0, "a\0ü\n\n")
-    assert sample.execute("sleep 60", timeout=1)[0] == 124
+    assert sample.execute("sleep 60", timeout=timedelta(seconds=1))[0] == 124
 
 
 def test_expectations_that_do_not_hold_are_told(sample: Machine) -> None:
@@ -66,7 +67,7 @@ def test_waiting_has_a_bound(sample: Machine) -> None:
     sample.wait_until_succeeds("echo >>/run/tries; test $(wc -l </run/tries) -ge 3")
     sample.wait_until_fails("rm /run/tries")
     with pytest.raises(MachineError, match=r"waited 1 s for success of: echo no; false; .* no"):
-        sample.wait_until_succeeds("echo no; false", timeout=1)
+        sample.wait_until_succeeds("echo no; false", timeout=timedelta(seconds=1))
 
 
 def test_units_are_waited_for(sample: Machine) -> None:

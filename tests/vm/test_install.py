@@ -8,6 +8,7 @@ import json
 import os
 import shlex
 from contextlib import contextmanager
+from datetime import timedelta
 
 import pytest
 
@@ -20,7 +21,7 @@ from tests.vm.scenario import NONE_YET, Scenario, prepared
 
 UID = 1000
 USERS = {"ada": UID, "bob": UID + 1}
-WAIT_S = 1800
+WAIT = timedelta(minutes=30)
 KEY = 's3cret "$key" \\ 100%'
 CONFIG = """\
 [bridge]
@@ -83,7 +84,7 @@ class Guest:
         self.folder = self.home
 
     def run_as_root(self, command, status=0):
-        found, output = self.machine.debug(f"({command}) 2>&1", WAIT_S)
+        found, output = self.machine.debug(f"({command}) 2>&1", WAIT)
         assert found == status, f"{command}: {output}"
         return output
 
@@ -100,7 +101,7 @@ class Guest:
 
     def boot(self):
         self.machine.start()
-        self.machine.wait_for_unit(f"user@{UID}.service", timeout=WAIT_S)
+        self.machine.wait_for_unit(f"user@{UID}.service", timeout=WAIT)
         # Nothing but the boot starts it.
         self.run("systemctl --user is-system-running --wait || true")
         assert "active (running), enabled" in self.run("corral service status")

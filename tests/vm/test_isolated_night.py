@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from datetime import timedelta
 
 import pytest
 
@@ -41,7 +42,7 @@ def start_gitea(guest):
     guest.run(f"mkdir -m 700 /var/gitea; echo {settings} >/var/gitea/app.ini")
     guest.run(f"{program} migrate && {program} admin user create --admin {user}")
     guest.run(f"systemd-run --unit=gitea --uid=root --setenv=PATH=$PATH {program} web")
-    guest.machine.wait_for_open_port(3000, timeout=WAIT_S)
+    guest.machine.wait_for_open_port(3000, timeout=timedelta(seconds=WAIT_S))
 
 
 def create_project(guest):
@@ -71,14 +72,14 @@ def test_the_key_proxy_removes_an_agents_own_key(guest):
 
 def test_one_message_becomes_a_pull_request_through_a_rate_limit_and_a_switch(guest):
     guest.use_phone(f"--no-wait smith {' NEXT '.join(STEPS)}")
-    guest.machine.wait_for_file("/run/limit.held", timeout=WAIT_S)
+    guest.machine.wait_for_file("/run/limit.held", timeout=timedelta(seconds=WAIT_S))
     guest.run("echo 429 >/run/outage; touch /run/limit")
     wait.until(lambda: int(guest.query(WAITING)), WAIT_S, "the waiting retry")
     guest.run("rm /run/outage")
     guest.query(DUE)
 
     between_calls = f"ls /run/switch.held && find {HOME} -name '*.settled.txt' | grep ."
-    guest.machine.wait_until_succeeds(between_calls, timeout=WAIT_S)
+    guest.machine.wait_until_succeeds(between_calls, timeout=timedelta(seconds=WAIT_S))
     guest.switch("specialisation/changed")
     guest.run(f"echo 127.0.0.1 {DOMAIN} >>/etc/hosts")
     guest.run("touch /run/switch")

@@ -7,6 +7,7 @@ import contextlib
 import json
 import shlex
 import shutil
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -111,7 +112,7 @@ def compose_task():
 
 def test_one_message_becomes_a_pushed_branch_overnight(guest):
     def wait_for(command):
-        guest.machine.wait_until_succeeds(command, timeout=WAIT_S)
+        guest.machine.wait_until_succeeds(command, timeout=timedelta(seconds=WAIT_S))
 
     def finish_step(name, meanwhile="true"):
         wait_for(f"grep -x {name} {CLONE}steps")

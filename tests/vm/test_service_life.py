@@ -9,6 +9,7 @@ import json
 import re
 import shlex
 import subprocess
+from datetime import timedelta
 from urllib.parse import quote
 from uuid import uuid4
 
@@ -340,7 +341,9 @@ def roll_back(guest, phone, wheel, directory):
 
 def uninstall_from_chat(guest, phone):
     phone.send("bot", "corral service uninstall")
-    guest.machine.wait_until_fails(f"pgrep -u {UID} 'python|postgres|redis'", WAIT_S)
+    guest.machine.wait_until_fails(
+        f"pgrep -u {UID} 'python|postgres|redis'", timedelta(seconds=WAIT_S)
+    )
     assert guest.run("find ~/.config -name corral.service") == ""
 
 

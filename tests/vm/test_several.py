@@ -14,14 +14,16 @@ from tests.vm.settled import Settled, settled
 pytestmark = pytest.mark.timeout(900)
 BOOTING = "booting a machine"
 SCRIPT = """
+from datetime import timedelta
+
 start_all()
 LISTENS = "nc -z -w 5 {} 7000"
 
 with subtest("each is reached by its name, at its address"):
     for one in machines:
         one.execute("systemctl is-active listener || systemd-run --unit=listener nc -lk 7000")
-    left.wait_until_succeeds(LISTENS.format("right"), timeout=60)
-    right.wait_until_succeeds(LISTENS.format("192.168.1.1"), timeout=60)
+    left.wait_until_succeeds(LISTENS.format("right"), timeout=timedelta(minutes=1))
+    right.wait_until_succeeds(LISTENS.format("192.168.1.1"), timeout=timedelta(minutes=1))
 
 with subtest("they go on where they were, each from its own disk"):
     for one in machines:
@@ -33,14 +35,14 @@ with subtest("a cable is cut, and mended"):
     left.block()
     right.fail(LISTENS.format("left"))
     left.unblock()
-    right.wait_until_succeeds(LISTENS.format("left"), timeout=60)
+    right.wait_until_succeeds(LISTENS.format("left"), timeout=timedelta(minutes=1))
 
 with subtest("one loses its power; the other goes on, and finds it again"):
     right.crash()
     left.fail(LISTENS.format("right"))
     right.start()
     right.succeed("cat /var/here; systemd-run --unit=listener nc -lk 7000")
-    left.wait_until_succeeds(LISTENS.format("right"), timeout=60)
+    left.wait_until_succeeds(LISTENS.format("right"), timeout=timedelta(minutes=1))
 """
 
 

@@ -11,6 +11,7 @@ import shlex
 import shutil
 import tomllib
 import uuid
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -88,7 +89,7 @@ class Guest:
         self.phone = "phone" if person == "alice" else f"phone-{person}"
 
     def run(self, command):
-        status, output = self.machine.debug(f"({command}) 2>&1", WAIT_S)
+        status, output = self.machine.debug(f"({command}) 2>&1", timedelta(seconds=WAIT_S))
         assert status == 0, f"{command}: {output}\n{self.machine.debug('journalctl -n 150')[1]}"
         return output
 
@@ -208,7 +209,7 @@ class Guest:
     def check_release(self, version, prefix):
         """Every service runs that release, and its `corral doctor` finds no fault."""
         doctor = f"SSL_CERT_FILE={CERTIFICATE} corral doctor --timeout 200"
-        self.machine.wait_until_succeeds(doctor, timeout=120)
+        self.machine.wait_until_succeeds(doctor, timeout=timedelta(minutes=2))
         assert self.run("corral --version").split()[-1] == version
         for unit in SERVICES:
             pid = self.machine.get_unit_property(f"{unit}.service", "MainPID")

@@ -5,6 +5,7 @@
 import json
 import os
 import random
+from datetime import timedelta
 from typing import Any
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
@@ -39,8 +40,10 @@ def kill_during_a_task(units: list[str]) -> None:
     # The guest polls, because the driver's polls can be further apart than a task is long.
     started = f"until test $({COUNT_STARTS}) -gt {starts}; do sleep 0.1; done"
     kill = f"corral-vm kill {rng.choice(['', '--all '])}{' '.join(units)}"
-    machine.succeed(f"{send} && {started} && {kill}", timeout=900)
-    machine.succeed("corral-vm mention --count 0", f"rm {RECORD}/answered", timeout=900)
+    machine.succeed(f"{send} && {started} && {kill}", timeout=timedelta(minutes=15))
+    machine.succeed(
+        "corral-vm mention --count 0", f"rm {RECORD}/answered", timeout=timedelta(minutes=15)
+    )
 
 
 def read_starts() -> list[int]:
@@ -73,7 +76,7 @@ with subtest("kills while mentions flow"):
         machine.succeed(f"corral-vm kill {whom}{' '.join(units)}")
 
 with subtest("every mention is answered"):
-    machine.wait_for_file(f"{RECORD}/answered", timeout=600)
+    machine.wait_for_file(f"{RECORD}/answered", timeout=timedelta(minutes=10))
     assert machine.get_unit_property("client.service", "Result") == "success"
 
 with subtest("what was said, answered and done agrees: each once"):
@@ -85,10 +88,12 @@ with subtest("what was said, answered and done agrees: each once"):
     assert report["begun"] == TOTAL
 
 with subtest("all units are green, the ledger has nothing open or uncertain"):
-    machine.wait_until_succeeds("test $(systemctl is-system-running) = running", timeout=300)
+    machine.wait_until_succeeds(
+        "test $(systemctl is-system-running) = running", timeout=timedelta(minutes=5)
+    )
     for unit in UNITS:
         machine.require_unit_state(f"{unit}.service")
-    machine.wait_until_succeeds("a2a-bridge doctor", timeout=300)
+    machine.wait_until_succeeds("a2a-bridge doctor", timeout=timedelta(minutes=5))
     assert json.loads(machine.succeed("a2a-bridge jobs list --json")) == {"jobs": []}
     listed = machine.succeed("a2a-bridge jobs list --state delivered --limit 1000 --json")
     assert len(json.loads(listed)["jobs"]) == TOTAL

@@ -7,6 +7,7 @@ The machine has been started once, and nobody has spoken yet.
 
 import json
 import shlex
+from datetime import timedelta
 from typing import Any
 
 TOKENS, GATEWAY, BRIDGE = "a2a-gateway-tokens.service", "a2a-gateway.service", "a2a-bridge.service"
@@ -61,7 +62,7 @@ def called(header: str = "") -> str:
 
 def asked(command: str) -> Any:
     """The JSON that root's command prints; it ends with 0."""
-    status, said = machine.execute(f"{command} --json 2>/run/said", timeout=600)
+    status, said = machine.execute(f"{command} --json 2>/run/said", timeout=timedelta(minutes=10))
     assert status == 0, f"{command}: {status}: {said} {machine.execute('cat /run/said')[1]}"
     return json.loads(said)
 
@@ -158,7 +159,9 @@ with subtest("the services are exposed to little, and write metrics"):
         said = machine.succeed(f"systemd-analyze security --no-pager {unit} | tail -n 1")
         assert float(said.split(":")[1].split()[0]) <= EXPOSURE_MAX, said
     for file, metric in (("gateway.prom", "gateway_"), ("cowboy-scout.prom", "cowboy_")):
-        machine.wait_until_succeeds(f"grep -q ^{metric} /var/lib/metrics/{file}", timeout=60)
+        machine.wait_until_succeeds(
+            f"grep -q ^{metric} /var/lib/metrics/{file}", timeout=timedelta(minutes=1)
+        )
 
 with subtest("no secret is where it is not on purpose, and no content in the journal"):
     machine.succeed(f"umask 077; cat {COWBOY}/* {TOKENS_OF_BRIDGE}/*-token {TOKEN} >{WORDS}")

@@ -6,6 +6,7 @@ import json
 import os
 import random
 import shlex
+from datetime import timedelta
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 SERVERS = ("matrix-synapse", "postgresql", "redis-cowboy")
@@ -49,7 +50,7 @@ def kill_during_a_run(units: list[str]) -> None:
     # The guest polls, because the driver's polls can be further apart than a run is long.
     started = f"until test $({COUNT_STARTS}) -gt {starts}; do sleep 0.1; done"
     kill = f"corral-vm kill {rng.choice(['', '--all '])}{' '.join(units)}"
-    machine.succeed(f"{send} && {started} && {kill}", timeout=900)
+    machine.succeed(f"{send} && {started} && {kill}", timeout=timedelta(minutes=15))
 
 
 def as_alice(command: str) -> str:
@@ -69,7 +70,9 @@ def send_wake(text: str) -> str:
         "body": text,
     }
     send = as_alice(f"echo '{json.dumps(request)}' | nc -U /run/tamq/alice/tamq.sock")
-    response = machine.wait_until_succeeds(f"{send} | grep message_id", timeout=300)
+    response = machine.wait_until_succeeds(
+        f"{send} | grep message_id", timeout=timedelta(minutes=5)
+    )
     return str(json.loads(response)["message_id"])
 
 
@@ -91,7 +94,7 @@ with subtest("the runner is killed while an agent works: told, and not begun aga
     machine.succeed("corral-vm mention --work 120 --no-wait --allow-notice")
     machine.wait_until_succeeds(f"grep -q '\"start\"' {EFFECTS}")
     machine.succeed("corral-vm kill cowboy-runner-scout")
-    machine.succeed("corral-vm mention --count 0", timeout=900)
+    machine.succeed("corral-vm mention --count 0", timeout=timedelta(minutes=15))
 
 with subtest("kills with work in flight"):
     screen = as_alice(f"{TMUX} capture-pane -p -J -S -")
@@ -108,11 +111,11 @@ with subtest("kills with work in flight"):
         machine.succeed(as_alice(f"{TMUX} send-keys -t %0 -X cancel"))
 
 with subtest("every mention has its end: an answer, or a notice"):
-    machine.succeed("corral-vm mention --count 0", timeout=900)
+    machine.succeed("corral-vm mention --count 0", timeout=timedelta(minutes=15))
 
 with subtest("TAMQ kept every message that it accepted, and the session got it"):
     for text, message_id in wakes.items():
-        machine.wait_until_succeeds(f"{screen} | grep {text}", timeout=300)
+        machine.wait_until_succeeds(f"{screen} | grep {text}", timeout=timedelta(minutes=5))
         assert send_wake(text) == message_id
 
 with subtest("what was said, answered and done agrees: each once, and nothing is left on the way"):
@@ -132,8 +135,10 @@ with subtest("what was said, answered and done agrees: each once, and nothing is
 
 with subtest("all is green again"):
     machine.succeed("systemctl start cowboy-runner-scout cowboy-scout")
-    machine.wait_until_succeeds("test $(systemctl is-system-running) = running", timeout=300)
-    machine.wait_until_succeeds("corral doctor --timeout 200", timeout=300)
+    machine.wait_until_succeeds(
+        "test $(systemctl is-system-running) = running", timeout=timedelta(minutes=5)
+    )
+    machine.wait_until_succeeds("corral doctor --timeout 200", timeout=timedelta(minutes=5))
     machine.succeed("corral-vm mention --work 0.1")
 
 machine.shutdown()

@@ -3,6 +3,7 @@
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 import json
+from datetime import timedelta
 
 SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
 SERVERS = ("postgresql", "matrix-synapse", "redis-cowboy")
@@ -38,7 +39,7 @@ with subtest("the installed release refuses those schemas, and each service says
 with subtest("forward again: what was said meanwhile is answered"):
     # The installed release's programs cannot look into these ledgers: the room shows the ends.
     machine.succeed("corral-vm release --later 2 --unusable")
-    machine.succeed("systemctl restart " + " ".join(SERVICES), timeout=300)
+    machine.succeed("systemctl restart " + " ".join(SERVICES), timeout=timedelta(minutes=5))
     machine.succeed(MENTION)
 
 with subtest("control: a notice does not pass as a reply"):

@@ -9,6 +9,7 @@ again; what was begun after it may be, and is named.
 import json
 import shlex
 from collections import Counter
+from datetime import timedelta
 from typing import Any
 
 SERVERS = ["postgresql", "matrix-synapse", "redis-cowboy"]
@@ -41,14 +42,14 @@ def effects(event: str) -> Counter[str]:
 
 def said(command: str) -> Any:
     """The JSON that root's command prints; it ends with 0."""
-    status, out = machine.execute(f"{command} --json 2>/run/said", timeout=600)
+    status, out = machine.execute(f"{command} --json 2>/run/said", timeout=timedelta(minutes=10))
     assert status == 0, f"{command}: {status}: {out} {machine.execute('cat /run/said')[1]}"
     return json.loads(out)
 
 
 def refused(command: str, reason: str) -> None:
     """The command fails, and says why: a denial for another reason proves nothing."""
-    status, out = machine.execute(f"({command}) 2>&1", timeout=600)
+    status, out = machine.execute(f"({command}) 2>&1", timeout=timedelta(minutes=10))
     assert status != 0, f"`{command}` was not refused: {out}"
     assert reason in out, f"`{command}` failed for another reason: {out}"
 
@@ -78,8 +79,10 @@ with subtest("what waited is answered, and one that is said after the backup"):
 with subtest(
     "the host loses everything but Synapse; its secrets are made anew, others than before"
 ):
-    machine.succeed(f"systemctl stop cowboy-rotate.path {' '.join(SERVICES)}", timeout=300)
-    machine.succeed("systemctl stop redis-cowboy postgresql", timeout=300)
+    machine.succeed(
+        f"systemctl stop cowboy-rotate.path {' '.join(SERVICES)}", timeout=timedelta(minutes=5)
+    )
+    machine.succeed("systemctl stop redis-cowboy postgresql", timeout=timedelta(minutes=5))
     machine.succeed(f"rm -r {' '.join(LOST)}; systemd-tmpfiles --create 2>&1")
     machine.succeed("systemctl restart cowboy-secrets")
     secret = "secrets/redis-operator"
@@ -97,7 +100,7 @@ with subtest("a backup with one other byte is refused, by the file's name"):
 
 with subtest("everything is put back, and started as the program says"):
     for verb in ("start", "restart"):  # as the how-to says
-        machine.succeed(f"systemctl {verb} postgresql-setup", timeout=300)
+        machine.succeed(f"systemctl {verb} postgresql-setup", timeout=timedelta(minutes=5))
     machine.succeed(f"touch {KEPT}/incomplete")  # as the timer marks one with unreadable files
     said(f"corral restore --check {KEPT}")
     said(f"corral restore {KEPT}")
@@ -106,18 +109,18 @@ with subtest("everything is put back, and started as the program says"):
     following = said(f"corral restore --replace {KEPT}")["next"]
     machine.succeed(f"cmp {KEPT}/{secret} /var/lib/cowboy/{secret}")
     for command in following[:-1]:
-        machine.succeed(command, timeout=600)
+        machine.succeed(command, timeout=timedelta(minutes=10))
     machine.require_unit_state("cowboy-rotate.path")
     # None is blocked: what Redis has seen is in the ledger of the same moment.
-    machine.wait_until_succeeds("cowboy status scout", timeout=300)
-    machine.wait_until_succeeds(f"{following[-1]} {PATIENT}", timeout=300)
+    machine.wait_until_succeeds("cowboy status scout", timeout=timedelta(minutes=5))
+    machine.wait_until_succeeds(f"{following[-1]} {PATIENT}", timeout=timedelta(minutes=5))
 
 with subtest("every mention has its end, and what was said after the backup is found again"):
     machine.succeed("corral-vm mention --work 0.1")
     # The turn that ran during the backup has no result in the restored ledgers.
     for state, count in (("delivered", ASKED - 1), ("ambiguous", 1)):
         listed = f"a2a-bridge jobs list --state {state} --json | grep -c '\"job_id\"'"
-        machine.wait_until_succeeds(f"test $({listed}) = {count}", timeout=300)
+        machine.wait_until_succeeds(f"test $({listed}) = {count}", timeout=timedelta(minutes=5))
 
 with subtest("what was begun before the backup was begun once; what was begun after it, named"):
     starts = effects("start")
@@ -144,6 +147,6 @@ with subtest("each mention has one visible answer, or one notice, and nothing is
 
 with subtest("all is green again"):
     machine.succeed("systemctl start cowboy-runner-scout cowboy-scout")
-    machine.wait_until_succeeds(f"corral doctor {PATIENT}", timeout=300)
+    machine.wait_until_succeeds(f"corral doctor {PATIENT}", timeout=timedelta(minutes=5))
 
 machine.shutdown()

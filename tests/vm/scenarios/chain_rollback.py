@@ -6,6 +6,7 @@
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 import json
+from datetime import timedelta
 
 SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
 SERVERS = ("postgresql", "matrix-synapse", "redis-cowboy")
@@ -47,7 +48,7 @@ with subtest("back: the installed release goes on with what the later one wrote"
     machine.succeed(MENTION)
     wait_for(SERVICES)
     of_later("installed")
-    machine.wait_until_succeeds("corral doctor --timeout 200", timeout=300)
+    machine.wait_until_succeeds("corral doctor --timeout 200", timeout=timedelta(minutes=5))
 
 with subtest("each mention has one answer, whichever releases it met"):
     machine.succeed("systemctl stop cowboy-scout cowboy-runner-scout")

@@ -4,6 +4,7 @@ refused."""
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 import json
+from datetime import timedelta
 
 UNITS = ["postgresql", "matrix-synapse", "redis-cowboy", "cowboy-runner-scout", "cowboy-scout"]
 UNITS += ["a2a-gateway", "a2a-bridge"]
@@ -71,7 +72,7 @@ with subtest("a password that is deleted just before a check ends is generated a
     machine.succeed(f"systemctl daemon-reload; rm {REDIS}/redis-operator")
     machine.wait_until_succeeds("systemctl show -p SubState cowboy-rotate | grep start-post")
     machine.succeed(f"rm {REDIS}/redis-operator; touch /run/go")
-    machine.wait_for_file(f"{REDIS}/redis-operator", timeout=120)
+    machine.wait_for_file(f"{REDIS}/redis-operator", timeout=timedelta(minutes=2))
 
 with subtest("an agent that waits for Redis comes back after a failed restart"):
     add_condition("redis-cowboy", "while test -e /run/slow; do sleep 0.1; done")
@@ -82,7 +83,7 @@ with subtest("an agent that waits for Redis comes back after a failed restart"):
     machine.succeed(f"touch /run/refused; rm {REDIS}/redis-operator")
     machine.wait_until_succeeds("journalctl -u cowboy-rotate | grep 'will retry'")
     machine.succeed("rm /run/slow /run/refused")
-    machine.wait_until_succeeds("systemctl is-active cowboy-scout", timeout=300)
+    machine.wait_until_succeeds("systemctl is-active cowboy-scout", timeout=timedelta(minutes=5))
 
 with subtest("each secret is replaced, one after the other, while mentions flow"):
     machine.succeed(f"umask 077; mkdir {BEFORE}; cp {' '.join(SECRETS)} {BEFORE}")
@@ -91,10 +92,10 @@ with subtest("each secret is replaced, one after the other, while mentions flow"
     for path, unit in SECRETS.items():
         machine.succeed(f"rm {path}")
         if unit:
-            machine.succeed(f"systemctl restart {unit}", timeout=300)
+            machine.succeed(f"systemctl restart {unit}", timeout=timedelta(minutes=5))
         machine.wait_until_succeeds(f"test -s {path}")
         machine.fail(f"cmp -s {path} {kept(path)}")
-    machine.wait_for_file(ANSWERED, timeout=600)
+    machine.wait_for_file(ANSWERED, timeout=timedelta(minutes=10))
     machine.succeed("corral-vm mention --work 0.1")
 
 with subtest("what was before is refused, and what is now is not"):
@@ -109,7 +110,7 @@ with subtest("what was before is refused, and what is now is not"):
         assert not any(code in now for code in REFUSED), f"{path}: {now}"
 
 with subtest("all is well, and each mention has one end"):
-    machine.wait_until_succeeds("corral doctor --timeout 200", timeout=300)
+    machine.wait_until_succeeds("corral doctor --timeout 200", timeout=timedelta(minutes=5))
     machine.succeed("systemctl stop cowboy-scout cowboy-runner-scout")
     status, said = machine.execute("corral-vm chain")
     summary = json.loads(said)["summary"]

@@ -4,6 +4,7 @@
 
 import json
 import shlex
+from datetime import timedelta
 
 NAMES = "a.mock.test b.mock.test api.mock.test xa.mock.test x.cdn.mock.test cdn.mock.test"
 API = "corral-api-a_openai"
@@ -19,7 +20,11 @@ def send(agent: str, script: str) -> str:
 
 
 def reply(agent: str, entry: str) -> dict[str, str]:
-    return json.loads(machine.wait_until_succeeds(f"corral-vm reply {agent} {entry}", timeout=120))
+    return json.loads(
+        machine.wait_until_succeeds(
+            f"corral-vm reply {agent} {entry}", timeout=timedelta(minutes=2)
+        )
+    )
 
 
 def run(agent: str, script: str) -> str:
@@ -60,7 +65,7 @@ def add_network(name: str, prefix: str) -> None:
 with subtest("control: the host reaches every mock name"):
     machine.succeed(f"sed -i '$a 127.0.0.1 {NAMES}' /etc/hosts")
     for unit in UNITS:
-        machine.wait_for_unit(f"{unit}.service", timeout=120)
+        machine.wait_for_unit(f"{unit}.service", timeout=timedelta(minutes=2))
     machine.wait_until_succeeds(f"curl -fsS {MODEL}")
     for name in [*NAMES.split(), "a.mock.test:8443"]:
         machine.succeed(f"curl -fsS --cacert /run/tls.pem https://{name}/")
@@ -143,7 +148,9 @@ with subtest("responses stream; a killed proxy or relay gives a notice and recov
         ("corral-relay-api-a_openai", "$OPENAI_BASE_URL"),
     ):
         entry = send("a", f"curl -fsSN {url}/stream -o ~/{victim}")
-        machine.wait_until_succeeds(f"grep reached /var/lib/cowboy-agents/a/{victim}", timeout=60)
+        machine.wait_until_succeeds(
+            f"grep reached /var/lib/cowboy-agents/a/{victim}", timeout=timedelta(minutes=1)
+        )
         machine.succeed(f"corral-vm kill {victim}")
         notice = reply("a", entry)
         assert "exit status" in notice["content"], notice

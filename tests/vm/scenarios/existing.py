@@ -6,6 +6,7 @@ and keep their data, and every switch returns."""
 import json
 import shlex
 import uuid
+from datetime import timedelta
 from typing import Any
 
 GIVEN = "/var/lib/given"
@@ -69,7 +70,9 @@ def read_command(user: str, room: str) -> str:
 
 
 def wait_for_text(user: str, room: str, text: str) -> None:
-    machine.wait_until_succeeds(f"{read_command(user, room)} | grep -F '{text}'", timeout=120)
+    machine.wait_until_succeeds(
+        f"{read_command(user, room)} | grep -F '{text}'", timeout=timedelta(minutes=2)
+    )
 
 
 def find_chat(user: str, agent: str) -> str:
@@ -94,11 +97,15 @@ def assert_switch_waits(specialisation: str, held: str) -> None:
     pid, carols_chat = machine.succeed(RUNNER_PID).strip(), find_chat("carol", "scout")
     switch = f"{switch_command(specialisation)}; echo $? >/run/switched"
     machine.succeed(f"rm -f /run/switched; systemd-run /bin/sh -c {shlex.quote(switch)}")
-    machine.wait_until_succeeds(IS_DRAINING, timeout=200)
+    machine.wait_until_succeeds(IS_DRAINING, timeout=timedelta(seconds=200))
     say("carol", carols_chat, f"behind {held}")
-    machine.wait_until_succeeds("cowboy turns list scout | grep received", timeout=120)
+    machine.wait_until_succeeds(
+        "cowboy turns list scout | grep received", timeout=timedelta(minutes=2)
+    )
     machine.succeed(f"test $({RUNNER_PID}) = {pid}; rm {HOME}/hold")
-    assert machine.wait_until_succeeds("grep . /run/switched", timeout=400) == "0\n"
+    assert (
+        machine.wait_until_succeeds("grep . /run/switched", timeout=timedelta(seconds=400)) == "0\n"
+    )
     wait_for_text("alice", find_chat("alice", "scout"), held.upper())
     wait_for_text("carol", carols_chat, f"BEHIND {held.upper()}")
     assert machine.succeed(RUNNER_PID).strip() != pid
@@ -111,7 +118,7 @@ def deliver(hook: str) -> str:
 
 def assert_host_works() -> None:
     for unit in ("shop", "matrix-synapse", "nginx"):
-        machine.wait_for_unit(f"{unit}.service", timeout=120)
+        machine.wait_for_unit(f"{unit}.service", timeout=timedelta(minutes=2))
     assert machine.succeed(f"{CURL} --resolve shop.test:443:127.0.0.1 https://shop.test") == "open"
     orders.append(f"item-{len(orders)}")
     machine.succeed(sql("shop", f"INSERT INTO orders VALUES ('{orders[-1]}')"))
@@ -138,7 +145,7 @@ with subtest("the host is in use, and its cluster is older than the C library"):
 
 with subtest("Corral is enabled: new and existing users get answers, and the host works"):
     machine.succeed(f"echo first >{GIVEN}/key")
-    machine.succeed(switch_command("corral"), timeout=400)
+    machine.succeed(switch_command("corral"), timeout=timedelta(seconds=400))
     assert_host_works()
     for name in ("alice", "bob"):
         log_in(name, f"{name}-password")
@@ -154,12 +161,12 @@ with subtest("a missing secret stops only its webhook, until the file is there")
     assert "503" in machine.fail(deliver("late"))
     assert f"{GIVEN}/late is missing" in machine.fail(DOCTOR)
     machine.succeed(f"echo the-token-of-the-late >{GIVEN}/late")
-    machine.succeed(switch_command("corral"), timeout=400)
-    machine.wait_until_succeeds(deliver("late"), timeout=120)
+    machine.succeed(switch_command("corral"), timeout=timedelta(seconds=400))
+    machine.wait_until_succeeds(deliver("late"), timeout=timedelta(minutes=2))
     wait_for_text("alice", find_chat("alice", "scout"), "NEWS OF LATE")
 
 with subtest("doctor checks what a phone needs"):
-    machine.wait_until_succeeds(DOCTOR, timeout=300)
+    machine.wait_until_succeeds(DOCTOR, timeout=timedelta(minutes=5))
     assert read_doctor()["certificate localhost"]["text"] == "expires in 30 days"
     machine.succeed("systemctl stop nginx")
     found = read_doctor()
@@ -169,21 +176,23 @@ with subtest("doctor checks what a phone needs"):
     machine.succeed("systemctl start nginx")
 
 with subtest("PostgreSQL cannot start: the switch names it, and its restarts are paced"):
-    machine.succeed("systemctl stop postgresql.target postgresql", timeout=300)
+    machine.succeed("systemctl stop postgresql.target postgresql", timeout=timedelta(minutes=5))
     machine.succeed(f'systemd-run --unit=squatter $(command -v python3) -c "{TAKE_PORT}"')
     machine.wait_for_file("/run/port-taken")
     since = machine.succeed("date +%s").strip()
-    status, output = machine.execute(switch_command("corral"), timeout=300)
+    status, output = machine.execute(switch_command("corral"), timeout=timedelta(minutes=5))
     assert (status, "postgresql." in output) == (4, True), output
     starts = f"journalctl -q --since=@{since} -o short-unix UNIT=postgresql.service {STARTING}"
-    machine.wait_until_succeeds(f"test $({starts} | wc -l) -gt 8", timeout=120)
+    machine.wait_until_succeeds(f"test $({starts} | wc -l) -gt 8", timeout=timedelta(minutes=2))
     times = [float(line.split()[0]) for line in machine.succeed(starts).splitlines()]
     assert times[-1] - times[-4] >= 3, times
 
 with subtest("PostgreSQL returns by itself, and the next switch starts its applications"):
     machine.succeed("systemctl stop squatter")
-    machine.wait_until_succeeds("systemctl is-active postgresql.target", timeout=120)
-    machine.succeed(switch_command("corral"), timeout=400)
+    machine.wait_until_succeeds(
+        "systemctl is-active postgresql.target", timeout=timedelta(minutes=2)
+    )
+    machine.succeed(switch_command("corral"), timeout=timedelta(seconds=400))
     assert_host_works()
 
 with subtest("a switch that starts the bridge and a broken PostgreSQL returns, and names both"):
@@ -191,9 +200,9 @@ with subtest("a switch that starts the bridge and a broken PostgreSQL returns, a
     machine.succeed(sql("postgres", "ALTER SYSTEM SET shared_preload_libraries = mistyped"))
     # The jobs of a switch that changes these units. A specialisation would cost Nix more memory.
     changed = "a2a-bridge corral-users postgresql.target postgresql"
-    machine.succeed(f"systemctl stop {changed}", timeout=300)
+    machine.succeed(f"systemctl stop {changed}", timeout=timedelta(minutes=5))
     start = f"systemctl start multi-user.target {changed} 2>&1"
-    status, output = machine.execute(start, timeout=280)
+    status, output = machine.execute(start, timeout=timedelta(seconds=280))
     assert status == 1, output
     for unit in ("postgresql.service", "a2a-bridge.service"):
         assert unit in output, output
@@ -201,16 +210,20 @@ with subtest("a switch that starts the bridge and a broken PostgreSQL returns, a
 
 with subtest("with the setting corrected, both come back by themselves"):
     machine.succeed(f"sed -i /mistyped/d {cluster}/postgresql.auto.conf")
-    machine.wait_until_succeeds("systemctl is-active postgresql.target", timeout=120)
-    machine.wait_for_unit("a2a-bridge.service", timeout=120)
-    machine.succeed(switch_command("corral"), timeout=400)
+    machine.wait_until_succeeds(
+        "systemctl is-active postgresql.target", timeout=timedelta(minutes=2)
+    )
+    machine.wait_for_unit("a2a-bridge.service", timeout=timedelta(minutes=2))
+    machine.succeed(switch_command("corral"), timeout=timedelta(seconds=400))
     assert_host_works()
     assert_answers("alice")
 
 with subtest("a killed PostgreSQL comes back, with its applications"):
     machine.succeed("corral-vm kill --all postgresql")
-    machine.wait_until_succeeds(sql("shop", "SELECT"), timeout=120)
-    machine.wait_until_succeeds('test -z "$(systemctl list-jobs --no-legend)"', timeout=300)
+    machine.wait_until_succeeds(sql("shop", "SELECT"), timeout=timedelta(minutes=2))
+    machine.wait_until_succeeds(
+        'test -z "$(systemctl list-jobs --no-legend)"', timeout=timedelta(minutes=5)
+    )
     assert_host_works()
     assert_answers("alice")
 
@@ -224,9 +237,9 @@ with subtest("a password that an admin resets, as the guide says, survives a cha
 
 with subtest("a switch that restarts no runner drains nothing"):
     hold_turn("old key")
-    machine.succeed(switch_command("corral"), timeout=200)
+    machine.succeed(switch_command("corral"), timeout=timedelta(seconds=200))
     for action in ("check", "dry-activate"):
-        machine.succeed(switch_command("trimmed", action), timeout=200)
+        machine.succeed(switch_command("trimmed", action), timeout=timedelta(seconds=200))
     machine.fail(IS_DRAINING)
 
 with subtest("the command in the waiting message cancels the switch, and nothing restarts"):
@@ -235,8 +248,8 @@ with subtest("the command in the waiting message cancels the switch, and nothing
     before = machine.succeed(identify)
     machine.succeed(f"systemd-run --collect --unit={rebuild} {switch_command('trimmed')}")
     read_hint = f"journalctl -o cat -u {rebuild} | grep -o 'systemctl stop .*'"
-    machine.succeed(machine.wait_until_succeeds(read_hint, timeout=200).strip())
-    machine.wait_until_fails(IS_DRAINING, timeout=120)
+    machine.succeed(machine.wait_until_succeeds(read_hint, timeout=timedelta(seconds=200)).strip())
+    machine.wait_until_fails(IS_DRAINING, timeout=timedelta(minutes=2))
     assert machine.succeed(identify) == before
 
 with subtest("a switch that changes a runner's key or unit lets its turn finish"):
@@ -267,13 +280,13 @@ with subtest("the secrets' disk is full: adding an agent fails, and the rollback
         f"mount -t tmpfs -o size=1m,mode=0700 none {SECRETS}; cp -a /run/kept/. {SECRETS}",
     )
     machine.fail(f"cat /dev/zero >{SECRETS}/ballast")
-    status, output = machine.execute(switch_command("corral"), timeout=300)
+    status, output = machine.execute(switch_command("corral"), timeout=timedelta(minutes=5))
     assert (status, "cowboy-secrets.service" in output) == (4, True), output
-    machine.succeed(switch_command("trimmed"), timeout=400)
+    machine.succeed(switch_command("trimmed"), timeout=timedelta(seconds=400))
     assert_answers("alice")
 
 with subtest("without a rollback, old and new agents answer once there is space"):
-    assert machine.execute(switch_command("corral"), timeout=300)[0] == 4
+    assert machine.execute(switch_command("corral"), timeout=timedelta(minutes=5))[0] == 4
     machine.succeed(f"rm {SECRETS}/ballast")
     assert_answers("alice")
     assert_answers("alice", "smith")
@@ -284,7 +297,7 @@ with subtest("an admin deactivates an account, as the guide says"):
     machine.fail(login_command("bob", "bob-password"))
 
 with subtest("Corral is disabled: the host works, and has all of its data"):
-    machine.succeed(switch_command(), timeout=400)
+    machine.succeed(switch_command(), timeout=timedelta(seconds=400))
     machine.fail("systemctl is-active a2a-bridge redis-cowboy")
     assert_host_works()
     log_in("alice", "reset")

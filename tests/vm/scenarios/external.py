@@ -4,10 +4,11 @@
 
 import json
 import shlex
+from datetime import timedelta
 
 with subtest("no local server runs"):
     for unit in ("other-redis", "cowboy-scout", "cowboy-runner-scout", "a2a-gateway"):
-        machine.wait_for_unit(f"{unit}.service", timeout=120)
+        machine.wait_for_unit(f"{unit}.service", timeout=timedelta(minutes=2))
     assert machine.get_unit_property("redis-cowboy.service", "LoadState") == "not-found"
 
 with subtest("an A2A message is answered"):
@@ -17,7 +18,7 @@ with subtest("an A2A message is answered"):
         "curl -sS --unix-socket /run/a2a-gateway/socket http://localhost/a2a/scout/"
         ' -H "Authorization: Bearer $(cat /var/lib/a2a-gateway-tokens/test)"'
         f" -H 'A2A-Version: 1.0' --json {shlex.quote(json.dumps(call))}",
-        timeout=120,
+        timeout=timedelta(minutes=2),
     )
     assert "TASK_STATE_COMPLETED" in response, response
 

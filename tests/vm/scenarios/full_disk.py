@@ -3,6 +3,7 @@
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 import json
+from datetime import timedelta
 
 UNITS = ("redis-cowboy", "cowboy-runner-scout", "cowboy-scout")
 RECORD = "/var/lib/corral-vm/record"
@@ -35,7 +36,7 @@ with subtest("full: Redis refuses or ends, and says so"):
 
 with subtest("there is room again: everything is sent and answered"):
     machine.succeed("rm /var/ballast /var/crumbs; sync")
-    machine.wait_for_file(f"{RECORD}/answered", timeout=600)
+    machine.wait_for_file(f"{RECORD}/answered", timeout=timedelta(minutes=10))
     assert sent() >= before + MESSAGES
 
 with subtest("what was sent, seen, done and remembered agrees"):

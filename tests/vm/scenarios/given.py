@@ -2,6 +2,8 @@
 
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
+from datetime import timedelta
+
 NS = "agents-ns"
 UNITS = ["cowboy-ns", "cowboy-secrets", "redis-cowboy", "cowboy-runner-scout", "cowboy-scout"]
 REDIS = f"ip netns exec {NS} redis-cli --user operator"
@@ -46,10 +48,10 @@ with subtest("the host forwards for the namespace, and not between two other net
         )
     machine.succeed("systemd-run -p NetworkNamespacePath=/run/netns/n1 nc -lkn 80")
     connect = "timeout 3 bash -c '</dev/tcp/10.9.1.2/80'"
-    machine.wait_until_succeeds(f"ip netns exec {NS} {connect}", timeout=60)
+    machine.wait_until_succeeds(f"ip netns exec {NS} {connect}", timeout=timedelta(minutes=1))
     assert machine.execute(f"ip netns exec n2 {connect}")[0] == 124
     machine.succeed("nft delete table ip cowboy")
-    machine.wait_until_succeeds(f"ip netns exec n2 {connect}", timeout=60)
+    machine.wait_until_succeeds(f"ip netns exec n2 {connect}", timeout=timedelta(minutes=1))
     link = machine.succeed(f"cat /sys/class/net/{NS}/ifindex")
     machine.succeed("systemctl reload cowboy-ns; nft list table ip cowboy")
     assert machine.succeed(f"cat /sys/class/net/{NS}/ifindex") == link

@@ -8,6 +8,7 @@ Run it in a VM after changing the unit: a container can hide the settings that s
 import json
 import shlex
 import uuid
+from datetime import timedelta
 from typing import Any
 
 UNITS = [
@@ -19,7 +20,7 @@ CLIENT_API = "http://127.0.0.1:8008/_matrix/client/v3"
 GHOST = "@scout:corral.test"
 HOME = "/var/lib/cowboy-agents/scout"
 FORGE = "/run/forge/acme/shop.git"
-WAIT_S = 900  # an emulated machine takes minutes to start all services
+WAIT = timedelta(minutes=15)  # an emulated machine takes minutes to start all services
 REHEARSE = "corral sandbox --agent scout --project shop --"
 CONTROL_FORGE = "curl -fsSk -X POST https://127.0.0.1:9443"
 SYSTEM = machine.succeed("readlink -f /run/current-system").strip()
@@ -42,12 +43,12 @@ class Person:
         room = self.call("POST", "createRoom", {"invite": [GHOST], "is_direct": True})
         self.room = f"rooms/{room['room_id']}"
         members = f"{self.curl} '{CLIENT_API}/{self.room}/joined_members'"
-        machine.wait_until_succeeds(f"{members} | grep {GHOST}", timeout=WAIT_S)
+        machine.wait_until_succeeds(f"{members} | grep {GHOST}", timeout=WAIT)
         self.read_room = f"{self.curl} '{CLIENT_API}/{self.room}/messages?dir=b&limit=500'"
 
     def call(self, method: str, path: str, body: dict[str, Any]) -> Any:
         request = f"-X {method} -d {shlex.quote(json.dumps(body))} '{CLIENT_API}/{path}'"
-        return json.loads(machine.wait_until_succeeds(f"{self.curl} {request}", timeout=WAIT_S))
+        return json.loads(machine.wait_until_succeeds(f"{self.curl} {request}", timeout=WAIT))
 
     def say(self, text: str) -> None:
         path = f"{self.room}/send/m.room.message/{uuid.uuid4()}"
@@ -57,7 +58,7 @@ class Person:
         """Return the agent's latest message with this text."""
         query = f'.chunk[] | select(.sender == "{GHOST}") | .content.body // "" | select(index($x))'
         select = f"jq -er --arg x {shlex.quote(text)} 'first({query})'"
-        return machine.wait_until_succeeds(f"{self.read_room} | {select}", timeout=WAIT_S)
+        return machine.wait_until_succeeds(f"{self.read_room} | {select}", timeout=WAIT)
 
     def run(self, *commands: str, prefix: str = "") -> str:
         """Have the agent run the commands, and return its reply."""
@@ -85,7 +86,7 @@ with subtest("everything is up, and the rehearsal names the missing project"):
     for unit in UNITS:
         machine.wait_for_unit(f"{unit}.service")
     machine.wait_for_open_port(9443)
-    expect(machine.fail(f"{REHEARSE} true 2>&1", timeout=WAIT_S), "/srv/shop is not a directory")
+    expect(machine.fail(f"{REHEARSE} true 2>&1", timeout=WAIT), "/srv/shop is not a directory")
 
 with subtest("once it is cloned, the rehearsal asks for a restart; the unit's home has a file"):
     machine.succeed(
@@ -94,7 +95,7 @@ with subtest("once it is cloned, the rehearsal asks for a restart; the unit's ho
         f"echo word-of-old >{HOME}/old && chown -R scout {HOME}/old && chown -R alice /srv/shop",
     )
     restart = "systemctl restart cowboy-runner-scout"
-    expect(machine.succeed(f"{REHEARSE} true", timeout=WAIT_S), "the token or remote", restart)
+    expect(machine.succeed(f"{REHEARSE} true", timeout=WAIT), "the token or remote", restart)
     machine.succeed(restart)
     alice = Person("alice")
     bob = Person("bob")
@@ -146,9 +147,9 @@ with subtest("the agent pushes its own branch, but not main"):
 
 with subtest("every service is killed during a turn: its sandbox ends, and the person is told"):
     bob.say("sh echo started >>~/starts; sleep 7777")
-    machine.wait_until_succeeds("pgrep -fx 'sleep 7777'", timeout=WAIT_S)
+    machine.wait_until_succeeds("pgrep -fx 'sleep 7777'", timeout=WAIT)
     machine.succeed(f"corral-vm kill {' '.join(UNITS + RELAYS)}")
-    machine.wait_until_fails("pgrep -fx 'sleep 7777'", timeout=WAIT_S)
+    machine.wait_until_fails("pgrep -fx 'sleep 7777'", timeout=WAIT)
     bob.wait_for("!retry")
 
 with subtest("homes, the clone and the granted host are still each person's own"):
@@ -172,10 +173,10 @@ with subtest("a review starts one turn, through a switch and a SIGKILL of every 
     expect(alice.wait_for("Open pull requests:"), "/acme/shop/pull/1")
     machine.succeed("systemctl kill --signal=STOP a2a-bridge", f"{CONTROL_FORGE}/review")
     switch = f"{SYSTEM}/specialisation/changed/bin/switch-to-configuration test 2>&1"
-    machine.succeed(switch, timeout=WAIT_S)
+    machine.succeed(switch, timeout=WAIT)
     # The runner has issued the event, and the stopped bridge cannot have started its turn.
     is_issued = f"find {HOME} -name '*.json' | xargs grep -ls '\"issued\": *{{\"' | grep ."
-    machine.wait_until_succeeds(is_issued, timeout=WAIT_S)
+    machine.wait_until_succeeds(is_issued, timeout=WAIT)
     machine.succeed(f"corral-vm kill {' '.join(UNITS + RELAYS)}")
     alice.wait_for("Rename the basket.")
     assert count_commits("--branches=corral") == 4
@@ -197,6 +198,6 @@ with subtest("no word reached the other person or the journal, and the old file 
 
 with subtest("the operator rehearses the project under the unit's restrictions"):
     check = "sh -c 'test $SHOP_ENV = sourced && grep ^Seccomp:.2 /proc/self/status'"
-    expect(machine.succeed(f"{REHEARSE} {check} 2>&1", timeout=WAIT_S), "All passed.")
+    expect(machine.succeed(f"{REHEARSE} {check} 2>&1", timeout=WAIT), "All passed.")
 
 machine.shutdown()

@@ -5,6 +5,7 @@
 import json
 import os
 import random
+from datetime import timedelta
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 DAEMON, RUNNER, REDIS = "cowboy-scout", "cowboy-runner-scout", "redis-cowboy"
@@ -21,7 +22,9 @@ print(f"CORRAL_SEED={SEED}")
 
 
 def wait_for_sent(count: int) -> None:
-    machine.wait_until_succeeds(f"test $(cat {RECORD}/sent.jsonl | wc -l) -ge {count}", timeout=600)
+    machine.wait_until_succeeds(
+        f"test $(cat {RECORD}/sent.jsonl | wc -l) -ge {count}", timeout=timedelta(minutes=10)
+    )
 
 
 def kill_during_a_run(units: list[str]) -> None:
@@ -32,8 +35,8 @@ def kill_during_a_run(units: list[str]) -> None:
     # The guest polls, because the driver's polls can be further apart than a run is long.
     started = f"until test $({COUNT_STARTS}) -gt {starts}; do sleep 0.1; done"
     kill = f"corral-vm kill {rng.choice(['', '--all '])}{' '.join(units)}"
-    machine.succeed(f"{send} && {started} && {kill}", timeout=900)
-    machine.wait_for_file(f"{RECORD}/answered", timeout=600)
+    machine.succeed(f"{send} && {started} && {kill}", timeout=timedelta(minutes=15))
+    machine.wait_for_file(f"{RECORD}/answered", timeout=timedelta(minutes=10))
     machine.succeed(f"rm {RECORD}/answered")
 
 
@@ -47,7 +50,7 @@ with subtest("the runner is killed while an agent works: that is told, and not b
     machine.succeed(f"systemd-run --unit=waits corral-vm client --seed {SEED + 1} {long}")
     machine.wait_until_succeeds(f"grep -q '\"start\"' {EFFECTS}")
     machine.succeed(f"corral-vm kill {RUNNER}")
-    machine.wait_for_file(f"{RECORD}/answered", timeout=600)
+    machine.wait_for_file(f"{RECORD}/answered", timeout=timedelta(minutes=10))
     machine.succeed(f"rm {RECORD}/answered")
 
 with subtest("kills with work in flight"):
@@ -66,7 +69,7 @@ with subtest("kills while messages flow"):
         machine.succeed(f"corral-vm kill {whom}{' '.join(units)}")
 
 with subtest("every message is answered once"):
-    machine.wait_for_file(f"{RECORD}/answered", timeout=600)
+    machine.wait_for_file(f"{RECORD}/answered", timeout=timedelta(minutes=10))
     assert machine.get_unit_property("client.service", "Result") == "success"
 
 with subtest("what was sent, seen, done and remembered agrees"):

@@ -5,6 +5,7 @@
 import json
 import os
 import random
+from datetime import timedelta
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 UNITS = ("redis-cowboy", "cowboy-runner-scout", "cowboy-scout")
@@ -50,7 +51,9 @@ with subtest("Redis starts although its append-only file ends in zeros"):
     assert int(machine.succeed(f"stat -c %s {DATA}/{name}.damaged-{size}")) == size + ZEROS
 
 with subtest("everything that was sent before is answered, and new messages are"):
-    machine.succeed("corral-vm client --seed 1 --count 5 --seconds 0.5 --plain", timeout=700)
+    machine.succeed(
+        "corral-vm client --seed 1 --count 5 --seconds 0.5 --plain", timeout=timedelta(seconds=700)
+    )
 
 with subtest("what was sent, seen, done and remembered agrees"):
     machine.succeed("systemctl stop cowboy-scout cowboy-runner-scout")

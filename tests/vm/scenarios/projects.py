@@ -4,6 +4,7 @@
 
 import json
 import shlex
+from datetime import timedelta
 
 RUNNER = "cowboy-runner-scout.service"
 HOME = "/var/lib/cowboy-agents/scout"
@@ -31,7 +32,9 @@ def as_user(user: str, command: str) -> str:
 
 
 def wait_for_finding(text: str) -> None:
-    machine.wait_until_succeeds(f"(corral doctor || true) | grep -F '{text}'", timeout=120)
+    machine.wait_until_succeeds(
+        f"(corral doctor || true) | grep -F '{text}'", timeout=timedelta(minutes=2)
+    )
 
 
 machine.wait_for_unit("cowboy-scout.service")

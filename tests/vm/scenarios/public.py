@@ -5,6 +5,7 @@ SIGKILL of every service, and after a restore onto an empty host."""
 
 import json
 import shlex
+from datetime import timedelta
 from typing import Any
 
 CLIENT = "/_matrix/client/v3"
@@ -48,7 +49,7 @@ def query_devices(token: str) -> str:
 
 
 def wait_until_healthy() -> None:
-    server.wait_until_succeeds("corral doctor --timeout 200", timeout=400)
+    server.wait_until_succeeds("corral doctor --timeout 200", timeout=timedelta(seconds=400))
     phone.wait_until_succeeds(f"curl -f --cacert {CA} https://server/_matrix/client/versions")
 
 
@@ -63,7 +64,9 @@ def start_proxy() -> None:
 
 def ask(agent: str, text: str) -> list[str]:
     """Everything that the agent has posted in the chat. All of it can be decrypted."""
-    out = phone.succeed(f"echo {agent} {text} | nc -U /run/phone.socket", timeout=400)
+    out = phone.succeed(
+        f"echo {agent} {text} | nc -U /run/phone.socket", timeout=timedelta(seconds=400)
+    )
     assert out, phone.succeed("journalctl -u phone")
     posted: list[str] = json.loads(out)
     assert posted.count(text.upper()) == 1, posted
@@ -115,14 +118,14 @@ with subtest("a scheduled backup, with an upload that is larger than nginx's def
     digest = phone.succeed("head -c 11000000 /dev/urandom | tee /run/upload | sha256sum")
     _, out = request("/_matrix/media/v3/upload", "--data-binary @/run/upload", bob)
     media = json.loads(out)["content_uri"].removeprefix("mxc://")
-    server.succeed("systemctl start corral-backup", timeout=600)
+    server.succeed("systemctl start corral-backup", timeout=timedelta(minutes=10))
     signing_key = server.succeed(SIGNING_KEY)
     # The backup lacks this chat's room key, and the phone will keep using it.
     ask("smith", "lost")
     phone.succeed(f"{query_devices(bob)} >/run/old-devices")
 
 with subtest("the host loses all of its state, boots empty, and is restored"):
-    server.succeed(f"systemctl stop {TRIGGERS} {' '.join(SERVICES)}", timeout=300)
+    server.succeed(f"systemctl stop {TRIGGERS} {' '.join(SERVICES)}", timeout=timedelta(minutes=5))
     # The directories are empty and belong to root, as impermanence creates them.
     server.succeed(f"set -- {STATE}; rm -r $@; mkdir -m 0755 $@")
     server.shutdown()
@@ -130,17 +133,19 @@ with subtest("the host loses all of its state, boots empty, and is restored"):
     server.wait_for_unit("corral-users.service")
     assert server.succeed(SIGNING_KEY) != signing_key
 
-    server.succeed(f"systemctl stop {TRIGGERS} {' '.join(CORRAL)}", timeout=300)
+    server.succeed(f"systemctl stop {TRIGGERS} {' '.join(CORRAL)}", timeout=timedelta(minutes=5))
     assert "matrix-synapse" in server.fail(f"corral restore --replace {BACKUP} 2>&1")
-    server.succeed("systemctl stop matrix-synapse", timeout=300)
+    server.succeed("systemctl stop matrix-synapse", timeout=timedelta(minutes=5))
     commands = json.loads(server.succeed(f"corral restore --replace --json {BACKUP}"))["next"]
-    server.succeed(*commands[:-1], timeout=600)
+    server.succeed(*commands[:-1], timeout=timedelta(minutes=10))
     start_proxy()
 
 with subtest("the phone is still logged in, and has its chats, uploads and agents back"):
     server.succeed("systemctl restart corral-users")
     old = "grep -cFf /run/old-devices"
-    phone.wait_until_succeeds(f"test $({query_devices(bob)} | {old}) = 0", timeout=120)
+    phone.wait_until_succeeds(
+        f"test $({query_devices(bob)} | {old}) = 0", timeout=timedelta(minutes=2)
+    )
     assert {"FIRST", "SECOND"} <= set(ask("scout", "third"))
     ask("smith", "fourth")
     assert "duplicate" in request(*ALERT, ALERT_TOKEN)[1]

@@ -4,6 +4,7 @@
 
 import shlex
 import uuid
+from datetime import timedelta
 
 REGISTRATION = "a2a-bridge-registration"
 UNITS = ["matrix-synapse", "cowboy-scout", "cowboy-runner-scout", "a2a-gateway", "a2a-bridge"]
@@ -24,9 +25,11 @@ def pid(unit: str) -> str:
 
 
 def assert_answers() -> None:
-    machine.wait_until_succeeds('test -z "$(systemctl list-jobs --no-legend)"', timeout=300)
+    machine.wait_until_succeeds(
+        'test -z "$(systemctl list-jobs --no-legend)"', timeout=timedelta(minutes=5)
+    )
     for unit in UNITS:
-        machine.wait_for_unit(f"{unit}.service", timeout=300)
+        machine.wait_for_unit(f"{unit}.service", timeout=timedelta(minutes=5))
     probe = uuid.uuid4().hex
     output = machine.succeed(f"corral-vm say {probe}")
     assert output.endswith(f": {probe}\n"), output
@@ -44,7 +47,9 @@ with subtest("control: with the agent stopped, a probe gets no reply"):
 with subtest("the five steps of the operator's redis-cli procedure work"):
     script = "until test -e ~/go; do sleep 0.2; done; echo finished"
     entry = machine.succeed(step(f"r XADD $stream '*' content '{script}' channel c")).strip()
-    machine.wait_until_succeeds(step(f'r XPENDING "$stream" "$group" | grep {entry}'), timeout=60)
+    machine.wait_until_succeeds(
+        step(f'r XPENDING "$stream" "$group" | grep {entry}'), timeout=timedelta(minutes=1)
+    )
     assert "harness-shell" in machine.succeed(step('r XPENDING "$stream" "$group" - + 10'))
     assert script in machine.succeed(step(f'r XRANGE "$stream" {entry} {entry}'))
     machine.succeed("touch /var/lib/cowboy-agents/scout/go")
@@ -74,7 +79,7 @@ with subtest("without the token, Synapse runs and restarts; the bridge returns w
     machine.fail(f"systemctl restart {REGISTRATION}")
     assert pid("matrix-synapse") == synapse
     machine.succeed(f"rm /run/{REGISTRATION}/registration.yaml")  # as after a reboot
-    machine.succeed("systemctl restart matrix-synapse", timeout=300)
+    machine.succeed("systemctl restart matrix-synapse", timeout=timedelta(minutes=5))
     synapse = pid("matrix-synapse")
     machine.succeed("mv /run/secrets/away /run/secrets/as-token")
     assert_answers()
@@ -84,7 +89,7 @@ with subtest("Synapse also starts if there has never been a registration"):
     machine.succeed("mv /run/secrets/as-token /run/secrets/away")
     machine.fail(f"systemctl restart {REGISTRATION}")
     machine.succeed(f"rm /run/{REGISTRATION}/* /var/lib/matrix-synapse/{REGISTRATION}.yaml")
-    machine.succeed("systemctl restart matrix-synapse", timeout=300)
+    machine.succeed("systemctl restart matrix-synapse", timeout=timedelta(minutes=5))
     machine.succeed("mv /run/secrets/away /run/secrets/as-token")
     machine.wait_for_file(f"/run/{REGISTRATION}/registration.yaml")
     assert_answers()
@@ -103,9 +108,9 @@ with subtest("a service that restarts after a crash applies them too"):
     stale = f"test -e /proc/{pid('redis-cowboy')} -o -e /proc/{pid('matrix-synapse')}"
     machine.succeed("new-secrets as-token gateway-token redis-agent")
     machine.succeed("corral-vm kill cowboy-scout a2a-bridge")
-    machine.wait_until_fails(stale, timeout=120)
+    machine.wait_until_fails(stale, timeout=timedelta(minutes=2))
     assert_answers()
-    machine.wait_until_succeeds("corral doctor --timeout 200", timeout=300)
+    machine.wait_until_succeeds("corral doctor --timeout 200", timeout=timedelta(minutes=5))
     assert pid("cowboy-runner-scout") == runner
 
 machine.shutdown()

@@ -2,6 +2,8 @@
 
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
+from datetime import timedelta
+
 UNITS = ("redis-cowboy", "cowboy-scout", "cowboy-runner-scout", "tamq-alice")
 # One more than the starts that systemd allows unless a unit says otherwise.
 KILLS = 6
@@ -26,7 +28,7 @@ exit $status
 
 def kill_in_a_row(*units: str) -> int:
     names = " ".join(units)
-    return machine.execute(AGAIN % (KILLS, names, names), timeout=600)[0]
+    return machine.execute(AGAIN % (KILLS, names, names), timeout=timedelta(minutes=10))[0]
 
 
 with subtest("everything is up"):
@@ -43,7 +45,7 @@ with subtest("control: a unit with a limit of five starts is given up"):
 with subtest(f"killed {KILLS} times in a row, and back"):
     assert kill_in_a_row(*UNITS) == 0
     for unit in UNITS:
-        machine.wait_for_unit(f"{unit}.service", timeout=300)
+        machine.wait_for_unit(f"{unit}.service", timeout=timedelta(minutes=5))
         assert int(machine.get_unit_property(f"{unit}.service", "NRestarts")) >= KILLS
         # Emulation is too slow to reach a limit of starts in ten seconds: so it is asked for, too.
         assert machine.get_unit_property(f"{unit}.service", "StartLimitIntervalUSec") == "0"

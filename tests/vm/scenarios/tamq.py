@@ -4,6 +4,7 @@
 
 import json
 import shlex
+from datetime import timedelta
 from typing import Any
 
 UNIT, SESSIONS = "tamq-alice.service", "sessions-alice.service"
@@ -45,7 +46,9 @@ def send(repo: str, key: str) -> str:
 
 def wait_for_message(ident: str, words: str) -> None:
     question = as_user("alice", asked("alice", "message", message_id=ident))
-    machine.wait_until_succeeds(f"{question} | grep -qF {shlex.quote(words)}", timeout=300)
+    machine.wait_until_succeeds(
+        f"{question} | grep -qF {shlex.quote(words)}", timeout=timedelta(minutes=5)
+    )
 
 
 def tmux(words: str) -> str:

@@ -4,6 +4,7 @@
 
 import json
 import os
+from datetime import timedelta
 from typing import Any
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
@@ -31,7 +32,7 @@ def mention(when: str, more: str = "--no-wait", work_s: float = 1.5) -> None:
 
 def wait_for_answers() -> None:
     """To all that was said so far: an answer, or a notice."""
-    rooms.succeed("corral-vm mention --count 0 --rooms 2", timeout=900)
+    rooms.succeed("corral-vm mention --count 0 --rooms 2", timeout=timedelta(minutes=15))
 
 
 def happened(event: str) -> int:
@@ -41,7 +42,7 @@ def happened(event: str) -> int:
 
 def wait_for(event: str, count: int) -> None:
     agents.wait_until_succeeds(
-        f'test $(grep -c \'"ev": "{event}"\' {EFFECTS}) -ge {count}', timeout=600
+        f'test $(grep -c \'"ev": "{event}"\' {EFFECTS}) -ge {count}', timeout=timedelta(minutes=10)
     )
 
 
@@ -150,8 +151,10 @@ with subtest("what was said, answered and done agrees: each once, and nothing is
 with subtest("all is green again, and both processes of the bridge say so"):
     agents.succeed("systemctl start cowboy-runner-scout cowboy-scout")
     for one in (rooms, agents):
-        one.wait_until_succeeds("test $(systemctl is-system-running) = running", timeout=300)
-        one.wait_until_succeeds("a2a-bridge doctor", timeout=300)
+        one.wait_until_succeeds(
+            "test $(systemctl is-system-running) = running", timeout=timedelta(minutes=5)
+        )
+        one.wait_until_succeeds("a2a-bridge doctor", timeout=timedelta(minutes=5))
 
 rooms.shutdown()
 agents.shutdown()
