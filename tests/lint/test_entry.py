@@ -22,9 +22,7 @@ NOBODY = 65534
 
 FAKE_APT = """#!/bin/sh
 echo "$@" >>"$APT_LOG"
-case "$*" in *python3-venv*) ln -s "$REAL_PYTHON" "$BIN/python3" ;; esac
 """
-PYTHON_NEEDED = "Python 3.13 to 3.15 is needed, which Debian has from release 13"
 
 
 def corral_entry(*arguments: str, env: Mapping[str, str] | None = None) -> tuple[int, str, str]:
@@ -95,7 +93,7 @@ def test_an_unsuitable_interpreter_is_named() -> None:
     assert corral_entry("setup", env=env) == (
         69,
         "",
-        "corral: CORRAL_PYTHON=/bin/false is not Python 3.13 to 3.15 with venv\n",
+        "corral: CORRAL_PYTHON=/bin/false is not Python 3.15 or 3.14 with venv\n",
     )
 
 
@@ -108,6 +106,7 @@ class Bare:
         self.bin.mkdir()
         for tool in USED.split():
             (self.bin / tool).symlink_to(str(shutil.which(tool)))
+        self.add("python3", "#!/bin/sh\necho /bin/false\n")  # suitable, but it creates nothing
         shutil.copy(ROOT / "corral", root)
         shutil.copytree(ROOT / "python" / "requirements", root / "python" / "requirements")
         root.chmod(0o755)
@@ -138,13 +137,8 @@ def bare() -> Iterator[Bare]:
 def test_without_root_one_line_names_the_command_that_installs(bare: Bare) -> None:
     bare.add("apt-get", "#!/bin/sh\nexit 1\n")
     install = "apt-get update && apt-get install -y --no-install-recommends"
-    assert bare.run("demo") == (
-        69,
-        (
-            f"corral: missing: python tmux ({PYTHON_NEEDED}); "
-            f"install as root with: {install} python3-venv tmux\n"
-        ),
-    )
+    missing = f"corral: missing: tmux; install as root with: {install} tmux\n"
+    assert bare.run("demo") == (69, missing)
     status, err = bare.run("test", "--full")
     assert status == 69
     tools = "chromium fonts-dejavu-core espeak-ng ffmpeg git gita python3-pkg-resources iproute2"
@@ -152,7 +146,7 @@ def test_without_root_one_line_names_the_command_that_installs(bare: Bare) -> No
         " nix-bin openssh-client openssl prometheus-alertmanager redis-tools socat systemd tmux"
     )
     for_machines = "qemu-system-x86 qemu-utils mmdebstrap e2fsprogs busybox-static zstd lz4 python3"
-    assert err.endswith(f"{install} python3-venv bubblewrap {tools} {for_machines}\n")
+    assert err.endswith(f"{install} bubblewrap {tools} {for_machines}\n")
     assert err.count("\n") == 1
 
 
@@ -185,8 +179,8 @@ def test_random_kills_of_the_inbound_path_need_no_terminal(bare: Bare) -> None:
 def test_one_stage_needs_only_its_own_packages(bare: Bare) -> None:
     bare.add("apt-get", "#!/bin/sh\nexit 1\n")
     assert "qemu" not in bare.run("test")[1]
-    assert "python3-venv" in bare.run("test", "unit")[1]
-    assert "nix-bin" not in bare.run("test", "unit")[1]
+    assert "nix-bin" in bare.run("test")[1]
+    assert "missing" not in bare.run("test", "unit")[1]
     assert "nix-bin" in bare.run("test", "nix", "-k", "contract")[1]
     assert "redis-tools" not in bare.run("test", "nix", "-k", "contract")[1]
 
@@ -226,22 +220,30 @@ def test_an_environment_of_uv_or_pip_is_kept_and_pinned_again_after_a_change(tmp
 def test_missing_programs_are_listed_without_apt(bare: Bare) -> None:
     status, err = bare.run("demo")
     assert status == 69
-    assert err.startswith("corral: missing on PATH: python")
+    assert err.startswith("corral: missing on PATH: tmux")
     assert err.count("\n") == 1
+
+
+def test_without_a_suitable_python_one_line_says_how_to_get_one(bare):
+    bare.add("python3", "#!/bin/sh\nexit 1\n")
+    bare.add("apt-get", FAKE_APT)
+    log = bare.root / "apt.log"
+    status, err = bare.run("demo", as_root=True, APT_LOG=str(log))
+    assert status == 69
+    assert err.startswith("corral: Python 3.15 or 3.14 with venv is not on PATH; ")
+    assert "pipx run uv python install 3.15" in err
+    assert err.count("\n") == 1
+    assert not log.exists()
 
 
 if os.geteuid() == 0:
 
     def test_root_installs_what_is_missing(bare: Bare) -> None:
-        """The fake apt-get brings a python that is none: it is asked, and its word not taken."""
+        """The fake apt-get installs nothing, and its word is not taken."""
         bare.add("apt-get", FAKE_APT)
         log = bare.root / "apt.log"
-        status, err = bare.run(
-            "demo", as_root=True, APT_LOG=str(log), REAL_PYTHON="/bin/false", BIN=str(bare.bin)
-        )
-        assert "install --no-install-recommends python3-venv tmux" in log.read_text()
-        assert "install the Debian packages python3-venv tmux: done in" in err
-        assert err.endswith(
-            f"still no usable python after installing python3-venv ({PYTHON_NEEDED})\n"
-        )
+        status, err = bare.run("demo", as_root=True, APT_LOG=str(log))
+        assert "install --no-install-recommends tmux" in log.read_text()
+        assert "install the Debian packages tmux: done in" in err
+        assert "still no usable tmux after installing tmux" in err
         assert status == 69

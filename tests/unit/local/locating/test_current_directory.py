@@ -45,7 +45,7 @@ def work(tmp_path, monkeypatch):
     """A working directory with a planted deployment and programs, none of which may run."""
     work = tmp_path / "work"
     write(work / OLD / "env", f"export COWBOY_CONFIG_DIR=x\nexport PATH={work}/bin\n")
-    for name in ("cowboy", "systemctl", "redis-server", "uname", "python3.13"):
+    for name in ("cowboy", "systemctl", "redis-server", "uname", "python3.15"):
         for folder in (work, work / "bin"):
             write(folder / name, f'#!/bin/sh\necho "$0" >>{tmp_path}/ran\n')
     for name in ("cowboy", "systemctl"):
@@ -216,10 +216,10 @@ def test_python_m_imports_nothing_from_the_current_directory(work):
 
 def test_the_entry_script_lets_the_current_directory_choose_no_python(work, tmp_path):
     shim = f"#!/bin/sh\npwd >{tmp_path}/asked\nexit 1\n"  # pyenv's reads ./.python-version
-    write(tmp_path / "stubs/python3.13", shim)
+    write(tmp_path / "stubs/python3.15", shim)
     variables = {
         "PATH": f":.:bin:{work}/bin:{os.environ['PATH']}",
-        "CORRAL_PYTHON": "python3.13",
+        "CORRAL_PYTHON": "python3.15",
         "CORRAL_VENV": f"{tmp_path}/venv",
     }
     assert subprocess.call([IMPORT_ROOT.parent / "corral", "setup"], env=variables) == 69
