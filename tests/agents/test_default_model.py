@@ -49,7 +49,7 @@ def list_model_hosts(lab):
         ("opencode", []),
         ("opencode", ["--sandbox"]),
         ("opencode", ["--isolate", "--allow-host=opencode.ai"]),
-        ("opencode-nixpkgs", []),
+        ("opencode-2", []),
     ],
 )
 def test_without_a_key_nothing_is_sent_until_the_chat_chooses(lab, agent, flags):

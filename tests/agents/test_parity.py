@@ -13,7 +13,7 @@ from tests.agents.test_isolation import KEY, REGISTRY, list_options, run, say, s
 from tests.agents.test_sandbox import open_shell
 from tests.agents.test_work import call
 from tests.contract.local.kit import WAIT_S
-from tests.harness.agents.lab import OLDER_AGENTS, AgentLab, find_acp_command, find_preset, write
+from tests.harness.agents.lab import OTHER_AGENTS, AgentLab, find_acp_command, find_preset, write
 from tests.lint.repository import ROOT
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
@@ -100,7 +100,7 @@ def observe(lab, agent, variable, flag):
     ],
 )
 def test_isolation_changes_only_what_the_manual_names(lab, agent, variable):
-    if agent in OLDER_AGENTS:
+    if agent in OTHER_AGENTS:
         program = Path(find_acp_command(agent)[0])
         (lab.root / "bin" / program.name).symlink_to(program)
     write(lab.work / "opencode.json", {"model": "openrouter/anthropic/claude-sonnet-4.5"})

@@ -79,16 +79,9 @@ async def test_a_plan_is_carried_out_in_the_chosen_mode(lab, agent):
         assert b"edit" in (await chat.say("!mode")).content.splitlines()[0].lower()
 
 
-@pytest.mark.parametrize("agent", [*CLAUDES, "opencode", "codex-nixpkgs"])
+@pytest.mark.parametrize("agent", [*CLAUDES, "opencode"])
 async def test_an_allowed_command_may_have_another_description(lab, agent):
     def run(command, text):
-        if agent == "codex-nixpkgs":
-            return call(
-                "exec_command",
-                cmd=command,
-                sandbox_permissions="require_escalated",
-                justification=text,
-            )
         return call("bash" if agent == "opencode" else "Bash", command=command, description=text)
 
     steps = [run("./test.sh", "Test"), run("./test.sh", "Test again"), run("./ship.sh", "Test")]

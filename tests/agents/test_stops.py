@@ -16,7 +16,7 @@ from tests.contract.agents import AgentChannel, house_with
 from tests.harness.agents.lab import (
     AGENTS,
     ENVIRONMENT,
-    OLDER_AGENTS,
+    OTHER_AGENTS,
     AgentLab,
     home_files,
     write,
@@ -60,11 +60,10 @@ async def stop(lab, chat, prompt):
     return notice.content.decode()
 
 
-@pytest.mark.parametrize("agent", [*AGENTS, *OLDER_AGENTS])
+@pytest.mark.parametrize("agent", [*AGENTS, *OTHER_AGENTS])
 async def test_a_stopped_command_leaves_no_file_and_the_history_stays(lab, agent):
     async with open_chat(lab, agent) as chat:
-        # Zed's adapter starts read-only.
-        assert await stop(lab, chat, f"WORD-first {SLEEP} ESCALATE") == "Cancelled."
+        assert await stop(lab, chat, f"WORD-first {SLEEP}") == "Cancelled."
         assert not is_running(lab, "sleep 20")
         recalled = (await chat.say("recall")).content
         # A stop restarts an agent if it has ended a helper that may be a server.

@@ -25,7 +25,7 @@ from tests.harness.agents.lab import (
     AGENTS,
     DUMMY_KEY,
     MODEL_URL,
-    OLDER_AGENTS,
+    OTHER_AGENTS,
     PACKAGES,
     AgentLab,
     find_preset,
@@ -89,10 +89,7 @@ def runner_for(lab, agent, **variables):
     home = lab.root / f"home-{agent}"
     home.mkdir(exist_ok=True)
     preset = PRESETS[find_preset(agent)].runner
-    program = labs.find_acp_command(agent) if agent in OLDER_AGENTS else preset.command
-    if agent == "codex-nixpkgs":  # Zed's adapter ignores CODEX_CONFIG
-        settings = (f"--config=model_providers.proxy.{k}={v}" for k, v in CODEX_PROVIDER.items())
-        program = (*program, "--config=model_provider=proxy", *settings)
+    program = labs.find_acp_command(agent) if agent in OTHER_AGENTS else preset.command
     variables |= {**preset.environment, **MODEL_SETTINGS[find_preset(agent)], "HOME": str(home)}
     command = lab.command("env", *map("=".join, variables.items()), *program)
     return preset.model_dump() | {"command": command, "environment": variables}
@@ -145,7 +142,7 @@ async def ask(person, room, text, answer=None):
             return questions, body
 
 
-@pytest.mark.parametrize("agent", [*AGENTS, *OLDER_AGENTS])
+@pytest.mark.parametrize("agent", [*AGENTS, *OTHER_AGENTS])
 async def test_a_room_conversation_survives_sigkill_and_obeys_approvals(lab, chain, agent):
     await switch_runner(chain, runner_for(lab, agent))
     person = chain.person
@@ -211,7 +208,7 @@ async def test_the_model_learns_that_an_expired_question_was_not_refused(lab, ag
         assert not mark.exists()
 
 
-@pytest.mark.parametrize("agent", [*AGENTS, *OLDER_AGENTS])
+@pytest.mark.parametrize("agent", [*AGENTS, *OTHER_AGENTS])
 async def test_a_notice_lists_the_finished_or_running_command(lab, agent):
     settings = {"working_directory": str(lab.work), "permissions": "allow"}
     async with house_with(runner_for(lab, agent) | settings) as house:
@@ -219,8 +216,7 @@ async def test_a_notice_lists_the_finished_or_running_command(lab, agent):
         await house.start()
         chat, command = AgentChannel(house), f"touch {agent}-started; sleep 600"
         notice = await chat.say("RUN{{touch done}} ESCALATE HTTP400")
-        if agent != "opencode-nixpkgs":  # which hides the error, as the guide says
-            assert re.search(rb"\n\nFinished: ran `[^`]*touch done[^`]*`\. There", notice.content)
+        assert re.search(rb"\n\nFinished: ran `[^`]*touch done[^`]*`\. There", notice.content)
         chat = AgentChannel(house, channel="other")
         entry = await chat.send("RUN{{" + command + "}} ESCALATE")
         await until_true((lab.work / f"{agent}-started").exists, PATIENCE_S, "the command")

@@ -11,7 +11,7 @@ from tests.vm.cache import locked
 
 INSTALL_TIMEOUT_S = 900
 # Indirect dependencies resolve as they did on this day, whatever is published later.
-PUBLISHED_BEFORE = "2026-12-26"
+PUBLISHED_BEFORE = "2027-01-09"
 
 
 def prefix(name: str, *packages: str) -> Path:

@@ -13,7 +13,7 @@ from corral.local.servers.wait import until
 from tests.agents.test_turns import share_channels
 from tests.contract.agents import AgentChannel, house_with
 from tests.harness import conda
-from tests.harness.agents.lab import MODEL_PORT, AgentLab, install_older
+from tests.harness.agents.lab import MODEL_PORT, AgentLab, install_other
 from tests.nix import hosts
 
 KEY = "sk-real&key/0123456789"
@@ -43,13 +43,13 @@ def caddy():
 
 
 @pytest.fixture(scope="module")
-def nixpkgs_prefix():
-    return install_older("nixpkgs")
+def nixpkgs_prefixes():
+    return [install_other("nixpkgs"), install_other("2")]
 
 
 @pytest.fixture(scope="module")
-def lab(caddy, nixpkgs_prefix):
-    with AgentLab(share=[caddy.parent, nixpkgs_prefix]) as started:
+def lab(caddy, nixpkgs_prefixes):
+    with AgentLab(share=[caddy.parent, *nixpkgs_prefixes]) as started:
         subprocess.run(CERTIFICATE.split(), cwd=started.root, check=True, capture_output=True)
         (started.root / "key").write_text(f"{KEY}\r\n")
         yield started
@@ -109,7 +109,7 @@ def start_proxy(stack, lab, caddy, host):
     ],
 )
 @pytest.mark.parametrize("origin", ["npm", "nixpkgs"])
-async def test_a_preset_needs_only_a_key_file(lab, caddy, nixpkgs_prefix, origin, preset, api):
+async def test_a_preset_needs_only_a_key_file(lab, caddy, nixpkgs_prefixes, origin, preset, api):
     url = f"https://{UPSTREAM}{'/v1' if api == 'openai' else ''}"
     module = f"""{{ services.cowboy.enable = true; services.cowboy.agents.a = {{
       sources.a2a.runner.preset = "{preset}";
@@ -123,7 +123,8 @@ async def test_a_preset_needs_only_a_key_file(lab, caddy, nixpkgs_prefix, origin
     variables = of_unit | runner["environment"] | {"HOME": str(home)}
     assert KEY not in json.dumps(variables)
     # The lab's own keys and addresses are removed.
-    first = f"{nixpkgs_prefix}/node_modules/.bin:" if origin == "nixpkgs" else ""
+    prefixes = nixpkgs_prefixes if origin == "nixpkgs" else []
+    first = "".join(f"{prefix}/node_modules/.bin:" for prefix in prefixes)
     clean = f'exec env -i PATH="{first}$PATH" TMPDIR="$TMPDIR" "$@"'
     command = lab.command("sh", "-c", clean, "-", *map("=".join, variables.items()))
 

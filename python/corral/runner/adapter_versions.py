@@ -63,8 +63,6 @@ def check_retries(command: Sequence[str], search_path: str) -> Iterator[Finding]
     failures = []
     if not vendor.reports_resets:
         failures.append("a usage limit")
-    if not vendor.reports_outages:
-        failures.append("an outage")
     if not vendor.keeps_interrupted_calls:
         failures.append("a kill or a restart")
     if not failures:
@@ -164,7 +162,7 @@ def _run_node_version(node: str, search_path: str, _changed_ns: int) -> str | No
 
 
 def _find_adapter(package: Package) -> Adapter | None:
-    """Match by the name alone: nixpkgs has no scopes, and Zed published the early adapters."""
+    """Match by the name alone: nixpkgs has no scopes, and early adapters had another one."""
     for adapter in load_adapters():
         if _drop_scope(package.name) in {_drop_scope(adapter.npm), adapter.program}:
             return adapter

@@ -22,22 +22,22 @@ from tests.harness import conda, npm
 from tests.lint.repository import ROOT
 
 PACKAGES = {
-    "codex": "@openai/codex@0.177.3",
-    "claude": "@anthropic-ai/claude-code@2.1.358",
+    "codex": "@openai/codex@0.183.0",
+    "claude": "@anthropic-ai/claude-code@2.1.361",
     "gemini": "@google/gemini-cli@0.72.0",
-    "opencode": "opencode-ai@1.19.5",
-    "codex-acp": "@agentclientprotocol/codex-acp@2.14.1",
-    "claude-agent-acp": "@agentclientprotocol/claude-agent-acp@0.117.1",
+    "opencode": "opencode-ai@1.19.6",
+    "codex-acp": "@agentclientprotocol/codex-acp@2.18.0",
+    "claude-agent-acp": "@agentclientprotocol/claude-agent-acp@0.119.2",
 }
-NODE_VERSION = "22.22.3"
-# Older versions that keep working. nixpkgs 26.05 has Zed's `codex-acp`, and opencode 1.17.9.
-OLDER_PACKAGES = {
+NODE_VERSION = "26.10.0"
+# Other versions that work. For NixOS 26.11's adapters, 0.107 and 2.9, somewhat older ones stand in.
+OTHER_PACKAGES = {
+    "2": ("@opencode/cli@2.2.5",),
     "oldest": ("@agentclientprotocol/claude-agent-acp@0.49.0",),
     "nixpkgs": (
-        "@agentclientprotocol/claude-agent-acp@0.52.0",
+        "@agentclientprotocol/claude-agent-acp@0.101.0",
+        "@agentclientprotocol/codex-acp@2.6.0",
         "@google/gemini-cli@0.47.0",
-        "@zed-industries/codex-acp@0.13.0",
-        "opencode-ai@1.17.0",
     ),
 }
 ACP_COMMANDS = {
@@ -47,7 +47,9 @@ ACP_COMMANDS = {
     "opencode": ("opencode", "acp"),
 }
 AGENTS = tuple(ACP_COMMANDS)
-OLDER_AGENTS = ("claude-oldest", *(f"{agent}-nixpkgs" for agent in AGENTS))
+OLDER_AGENTS = ("claude-oldest", "claude-nixpkgs", "codex-nixpkgs", "gemini-nixpkgs")
+OTHER_AGENTS = ("opencode-2", *OLDER_AGENTS)
+OPENCODES = ("opencode", "opencode-2")
 MODEL_PORT = 8099  # always free: the namespace is new
 MODEL_URL = f"http://127.0.0.1:{MODEL_PORT}"
 DUMMY_KEY = "dummy-key"
@@ -79,29 +81,29 @@ def install():
     return npm.prefix("agents", *PACKAGES.values())
 
 
-def install_older(versions):
-    """Return the npm prefix with one entry of `OLDER_PACKAGES`."""
-    return npm.prefix(versions, *OLDER_PACKAGES[versions])
+def install_other(versions):
+    """Return the npm prefix with one entry of `OTHER_PACKAGES`."""
+    return npm.prefix(versions, *OTHER_PACKAGES[versions])
 
 
 def find_preset(agent):
-    """Return the preset's name for one of `AGENTS` or `OLDER_AGENTS`."""
+    """Return the preset's name for one of `AGENTS` or `OTHER_AGENTS`."""
     return agent.partition("-")[0]
 
 
 def find_acp_command(agent):
-    """Return the command line in the lab for one of `AGENTS` or `OLDER_AGENTS`."""
+    """Return the command line in the lab for one of `AGENTS` or `OTHER_AGENTS`."""
     preset, _, versions = agent.partition("-")
     program, *arguments = ACP_COMMANDS[preset]
     if versions:
-        program = str(install_older(versions) / "node_modules/.bin" / program)
+        program = str(install_other(versions) / "node_modules/.bin" / program)
     return program, *arguments
 
 
 def package_like_nixpkgs(folder, codex):
     """Return a `codex-acp` without its bundled Codex, whose wrapper defaults CODEX_PATH to `codex`.
 
-    nixpkgs has this shape after 26.05. The wrapper is a binary there, so nothing may read its text.
+    nixpkgs has this shape. The wrapper is a binary there, so nothing may read its text.
     """
     package = "node_modules/@agentclientprotocol/codex-acp"
     shutil.copytree(

@@ -56,7 +56,7 @@ from corral.local.servers.wait import at, until
 
 HOLD_MAX_S = 600
 USAGE = {"input_tokens": 1, "output_tokens": 1}
-SHELL_TOOLS = ("Bash", "bash", "run_shell_command")
+SHELL_TOOLS = ("Bash", "bash", "shell", "run_shell_command")
 WAKE_IDS = {"@MESSAGE": r"tamq ack ([0-9a-f-]{32,})", "@TURN": r"cowboy reply ([^@\s]\S*)"}
 CALL_VALUES = {  # in a `CALL`, each name stands for the latest match in the request
     "@JOB": r"(?:background with ID: |sessions>running )(\w+)",

@@ -41,9 +41,8 @@ def test_the_failures_that_an_agent_does_not_survive_are_named(tmp_path):
 
     install(tmp_path)
     assert not warn(PROGRAM)
-    assert warn("npx", f"{CLAUDE.npm}@0.52.0").endswith("0.52.0 after a kill or a restart")
+    assert warn("npx", f"{CLAUDE.npm}@0.49.0").endswith("0.49.0 after a kill or a restart")
     assert warn("gemini", "--acp").endswith("after a usage limit, a kill or a restart")
-    assert "a usage limit, an outage, a kill" in warn("npx", "opencode-ai@1.17.9")
     assert "unless it runs" in warn("wrapper")
 
 
@@ -70,10 +69,9 @@ def test_the_oldest_adapter_may_use_node_20_and_lacks_models(tmp_path, command):
 @pytest.mark.parametrize(
     ("package", "program", "lack"),
     [
-        ("claude-agent-acp-0.52.0", PROGRAM, "Opus 4.8"),
-        ("codex-acp-0.13.0", "codex-acp", "API key"),
+        ("claude-agent-acp-0.107.0", PROGRAM, "newest models"),
+        ("codex-acp-2.9.0", "codex-acp", "newest models"),
         ("gemini-cli-0.47.0", "gemini", "cannot restore"),
-        ("opencode-1.17.9", "opencode", "errors"),
         ("opencode-1.19.0", "opencode", "newest models"),
     ],
 )

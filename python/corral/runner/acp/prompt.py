@@ -4,7 +4,6 @@ import asyncio
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from corral.core.clock import mono_s
 from corral.core.failures.kinds import is_model_error
 from corral.core.shapes import read_text
 from corral.core.wire import chats
@@ -15,9 +14,6 @@ from corral.runner.acp.questions.approvals import Permission, find_plan
 from corral.runner.acp.questions.open_questions import Question
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.outcome import AgentError
-
-TRAILING_QUIET_S = 0.5
-TRAILING_MAX_S = 3.0
 
 _ACTIONS = ("tool_call", "tool_call_update", "plan")
 _OUTPUTS = ("agent_message_chunk", "agent_thought_chunk", *_ACTIONS)
@@ -136,15 +132,6 @@ class Prompt:
         self.updates += 1
         if update.get("sessionUpdate") in _OUTPUTS:
             self.outputs += 1
-
-    async def wait_for_trailing_text(self) -> None:
-        """After a premature response, wait until the agent has answered and fallen silent."""
-        deadline_s = mono_s() + TRAILING_MAX_S
-        while mono_s() < deadline_s and not self.is_cancelled:
-            updates = self.updates
-            await asyncio.sleep(TRAILING_QUIET_S)
-            if self.updates == updates and self.transcript.has_answer:
-                return
 
     def complete_chat(self, request: PrepareRequest) -> PrepareRequest:
         """Give an answer this prompt's chat if it names none. It inherits no admin's rank."""

@@ -152,11 +152,7 @@ class Codex(Vendor):
     )
     spend_meters = ("spend_cap",)
     launchers = (_LAUNCHER_NAME,)
-    key_methods: ClassVar = {
-        "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
-        "openai-api-key": ("OPENAI_API_KEY",),
-        "codex-api-key": ("CODEX_API_KEY",),
-    }
+    key_methods: ClassVar = {"api-key": ("CODEX_API_KEY", "OPENAI_API_KEY")}
     program_argument = "app-server"
     wants_subagent_sessions = True
     _has_failed = False
@@ -233,10 +229,6 @@ class Codex(Vendor):
         is_outside = arguments.get("sandbox_permissions") == "require_escalated"
         warning = _OUTSIDE_SANDBOX if is_outside else _MAYBE_OUTSIDE_SANDBOX
         return CommandFacts(arguments.get("justification", ""), warning)
-
-    def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
-        is_event = "parsed_cmd" in as_object(tool_call.get("rawInput"))  # Zed's adapter sends it
-        return ("call_id", "turn_id", "started_at_ms", "reason") if is_event else ()
 
     def find_hidden_error(self, last_chunk: Mapping[str, Any]) -> str | None:
         """Return a model's error, which Codex reports as a last chunk without an id."""
@@ -357,7 +349,7 @@ class Codex(Vendor):
             settings.append(f"openai_base_url={url}")
         if "CORRAL_CODEX_COMMAND" in environment:
             environment[_SETTINGS] = " ".join([environment.get(_SETTINGS, ""), *settings])
-        # The terminal program and Zed's adapter take arguments, which npm's adapter ignores.
+        # The terminal program takes arguments, which the adapter ignores.
         is_named = any(Path(word).name == self.program for word in command)
         return [f"--config={setting}" for setting in settings if is_named]
 

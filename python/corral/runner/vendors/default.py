@@ -108,7 +108,6 @@ class Vendor:
     plan_exits: ClassVar[Mapping[str, str]] = {}  # the mode after a plan, by the approving option
     shared_commands: tuple[SharedCommand, ...] = ()
     reports_resets = True  # its error at a usage limit can say when that ends
-    reports_outages = True  # as an error
 
     def __init__(self, name: str = "", version: str = "") -> None:
         self.name = name
@@ -119,7 +118,6 @@ class Vendor:
         self.marks_own_cycles = False
         self.reports_cost_after_cancel = False
         self.keeps_interrupted_calls = False  # in its history, so that the model can see them
-        self.writes_after_response = False  # the end of a reply can follow the stop reason
         self.resets_cost: bool | None = None  # it counts from zero in each process; None: unknown
 
     def outlives_prompt(self, request: Mapping[str, Any]) -> bool:

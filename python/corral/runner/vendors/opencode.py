@@ -69,11 +69,6 @@ class Opencode(Vendor):
     # It would install its plugin library there at each start.
     isolated_files: ClassVar = {".config/opencode/.npmrc": b"offline=true\n"}
 
-    def __init__(self, name: str = "", version: str = "") -> None:
-        super().__init__(name, version)
-        self.writes_after_response = self.version is not None and self.version < (1, 19)
-        self.reports_outages = self.version is None or self.version >= (1, 19)
-
     def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
         is_bash = tool_call.get("kind") == "execute"  # an MCP tool's kind is `other`
         return ("description",) if self.name.lower() == self.program and is_bash else ()

@@ -48,7 +48,6 @@ async def test_unprompted_work_is_asked_each_time(runner):
         (claude.NAME, {"name": "mcp__ci__run"}, "description", False),
         ("OpenCode", {}, "description", True),
         ("OpenCode", {"kind": "other"}, "description", False),
-        ("codex-acp", {}, "reason", True),
         ("codex-acp", {}, "description", False),
         ("unknown", {}, "description", False),
         ("unknown", {}, "call_id", False),
@@ -61,7 +60,7 @@ def test_only_a_vendors_inert_arguments_may_differ(agent, fields, key, is_covere
         call = {
             "kind": "execute",
             "title": value if agent == "OpenCode" else "make",
-            "rawInput": {"command": "make", "parsed_cmd": [], key: value},
+            "rawInput": {"command": "make", key: value},
             "content": [{"content": {"text": value + more}}],
         } | fields
         permission = Permission(call, None, [Choice("y", "Yes", kind="allow_once")])

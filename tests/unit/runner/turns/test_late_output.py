@@ -4,15 +4,11 @@ import asyncio
 import shutil
 from pathlib import Path
 
-import pytest
-
 from corral.local.servers.wait import until_true
-from corral.runner.acp import prompt
 from corral.runner.acp.output import late_output
 from corral.runner.protocol.late import RateLimit
 from corral.runner.protocol.messages import Forget, Late
 from tests.unit.runner.runner_host import WAIT_S
-from tests.unit.runner.turns.conftest import STUB
 
 START_COMMAND = "sh sleep 600 >/dev/null 2>&1 & echo $!"
 
@@ -77,26 +73,3 @@ def test_the_rate_limit_counts_the_last_hour():
     rate.record(600)
     assert [rate.delay_s(now_s) for now_s in (600, 3599, 3600)] == [3000, 1, 0]
     assert [rate.is_expired(now_s) for now_s in (4199, 4200)] == [False, True]
-
-
-@pytest.mark.suite("ci")
-async def test_text_that_an_old_opencode_writes_after_its_response_is_the_reply(
-    runner, clock, monkeypatch
-):
-    texts, update = [], prompt.Prompt.apply_update
-    monkeypatch.setattr(prompt.Prompt, "apply_update", lambda *both: texts.append(update(*both)))
-    await runner.start(command=[*STUB, "OpenCode", "1.17.0"])
-    clock.stop()
-    reply = asyncio.create_task(runner.say("end\nthe answer"))
-    for _ in range(5):
-        assert await clock.pass_timer(prompt) == 0.5
-    await clock.wait_for_timer(prompt)  # the last one
-    texts.clear()
-    runner.resume_agent()
-    await until_true(lambda: texts, WAIT_S, "the text")
-    await clock.pass_timer(prompt)
-    assert await reply == "the answer"
-
-    async with clock.passing_timers(prompt):
-        assert await runner.say("end") == "The agent ended without a reply."
-    runner.resume_agent()

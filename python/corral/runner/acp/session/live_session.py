@@ -213,8 +213,6 @@ class Session:
         stop_reason = str(response.get("stopReason"))
         if review_error and stop_reason == "end_turn" and prompt.follow_up is None:
             raise review_error
-        if stop_reason == "end_turn" and connection.vendor.writes_after_response:
-            await prompt.wait_for_trailing_text()
         return stop_reason
 
     def add_usage(self, update: dict[str, Any]) -> None:
