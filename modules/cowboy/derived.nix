@@ -40,8 +40,6 @@ let
     kind = "echo";
   };
 
-  codexFor = import ../egress/codex.nix { inherit lib; };
-
   runner =
     agent: options:
     withoutUnset (builtins.intersectAttrs schemas.runners.${options.kind} options)
@@ -53,9 +51,6 @@ let
     }
     // lib.optionalAttrs (options.kind == "tamq") {
       socket = "${cfg.tamqDirectory}/${agent.user}/tamq.sock";
-    }
-    // lib.optionalAttrs (options.preset or null == "codex" && agent.apis ? openai) {
-      command = options.command ++ (codexFor agent.apis.openai).arguments;
     };
 
   source =

@@ -3,7 +3,6 @@
 apis:
 let
   providers = lib.importJSON ../../python/corral/runner/vendors/providers.json;
-  codexFor = import ./codex.nix { inherit lib; };
   dummyKey = "corral-dummy-key";
 
   variables = lib.mapAttrsToList (_: api: {
@@ -12,7 +11,17 @@ let
     ${api.keyVariable} = dummyKey;
   }) apis;
 
-  codex = lib.optional (apis ? openai) (codexFor apis.openai).environment;
+  # Codex has no variable for the base URL alone.
+  codex = lib.optional (apis ? openai) {
+    CODEX_CONFIG = builtins.toJSON {
+      model_provider = "proxy";
+      model_providers.proxy = {
+        name = "proxy";
+        base_url = apis.openai.baseUrl;
+        env_key = apis.openai.keyVariable;
+      };
+    };
+  };
 
   # opencode's base URLs include the API version. Its own provider, the default, is unreachable.
   known = builtins.intersectAttrs providers apis;

@@ -40,7 +40,7 @@ def test_both_find_the_first_mode_from_the_command_and_its_environment():
         "default": {"command": ["npx", "@agentclientprotocol/claude-agent-acp@1.0"]},
         "unknown": {"command": ["env", "A=/bin/codex-acp", "wrapper"], "mode": "auto"},
     }
-    asking = {"replaced": {"mode": "read-only", **full_access}, "zed": {"mode": "auto"}}
+    asking = {"replaced": {"mode": "read-only", **full_access}, "own": {"mode": "workspace-write"}}
     common = {"kind": "acp", "command": ["/bin/codex-acp"], "permissions": "deny"}
     agents = {
         name: {"runner": common | own, "sources": {"a": {}}}

@@ -58,7 +58,7 @@ def install_agents(guest, folder):
 
 
 def install_older_claude(guest):
-    modules = lab.install_other("nixpkgs") / "node_modules"
+    modules = lab.install_other("oldest") / "node_modules"
     for name in ("@agentclientprotocol", "@anthropic-ai", "zod"):
         guest.machine.copy_folder(modules / name, f"{AGENTS}/claude/node_modules/{name}")
     program = "../node_modules/@agentclientprotocol/claude-agent-acp/dist/index.js"
