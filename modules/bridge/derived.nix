@@ -8,19 +8,44 @@ let
   gateway = import ../gateway/derived.nix { inherit lib config; };
   postgresql = import ../common/postgresql.nix { inherit lib config; };
 
+  # The agent of this host's gateway that has the URL, or null.
+  findServed =
+    url:
+    lib.findFirst (agent: lib.elem url (gateway.urls agent.name)) null (
+      lib.optionals config.services.a2a-gateway.enable (lib.attrValues gateway.agents)
+    );
+
   # Defaults for an agent behind this host's gateway. Its limits come from its card.
   gatewayDefaults =
     url:
     let
-      served = lib.findFirst (agent: lib.elem url (gateway.urls agent.name)) null (
-        lib.optionals config.services.a2a-gateway.enable (lib.attrValues gateway.agents)
-      );
+      served = findServed url;
     in
     lib.optionalAttrs (served != null && served.description != "") {
       inherit (served) description;
     };
+
+  defaultBudget = {
+    runs = 100;
+    run_time_s = 7200;
+    cost = 10;
+  };
+
+  # An agent that works unattended, or for people on a forge, never runs without a budget.
+  requiredBudget =
+    options:
+    let
+      served = findServed options.url;
+      own = lib.defaultTo cfg.settings.unprompted_budget options.unprompted_budget;
+      hasLimit = own != null && withoutUnset own != { };
+    in
+    lib.optionalAttrs (served != null && gateway.needsBudget served && !hasLimit) {
+      unprompted_budget = defaultBudget;
+    };
 in
 rec {
+  inherit defaultBudget;
+
   user = "a2a-bridge";
   unit = "a2a-bridge";
   registrationUnit = "a2a-bridge-registration";
@@ -135,6 +160,7 @@ rec {
         "accountTokenFile"
       ]
     )
+    // requiredBudget options
     // lib.mapAttrs (key: _: "/run/credentials/${unit}.service/${credentialName agent key}") (
       agentSecrets options
     );

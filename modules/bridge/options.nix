@@ -84,11 +84,7 @@ let
   # The limits are defaults inside the type, so a host can change one and keep the others.
   unpromptedBudget = types.submodule {
     options = optionsOf schemas.bridge.unprompted_budget.settings { };
-    config = recommend {
-      runs = 100;
-      run_time_s = 7200;
-      cost = 10;
-    };
+    config = recommend derived.defaultBudget;
   };
 
   settings = types.submodule {

@@ -57,13 +57,13 @@ in
       description = "Whether to create `user` as a system user.";
     };
     sources = mkOption {
-      type = types.attrsOf (types.submodule sourceOptions.source);
+      type = types.attrsOf (types.submodule (sourceOptions.source config));
       default = { };
       example = lib.literalExpression ''{ a2a = { ack = "reply"; }; }'';
       description = "Message sources of the agent. Each has an inbox and an outbox.";
     };
     runner = mkOption {
-      type = types.nullOr sourceOptions.runner;
+      type = types.nullOr (sourceOptions.runner config);
       default = null;
       example = {
         kind = "exec";
@@ -79,9 +79,20 @@ in
       };
       description = "Limits over all sources of the agent together.";
     };
-    isolate = mkOption {
+    unattended = mkOption {
       type = types.bool;
       default = false;
+      example = true;
+      description = ''
+        Whether a coding agent gets, as defaults, what `corral up --unattended` saves: `isolate`, a
+        `mode` in which a model reviews commands, `auto_continue`, a long `turn_timeout_s`, its only
+        project as `default_project`, and `task_cost_max` if `apis` has its model's API key.
+      '';
+    };
+    isolate = mkOption {
+      type = types.bool;
+      default = config.unattended;
+      defaultText = lib.literalMD "the value of `unattended`";
       example = true;
       description = ''
         Whether to give each person, group room and webhook a sandbox with its own home. Sandboxes

@@ -54,7 +54,7 @@ let
     runner: runner.kind != "acp" && runner.permissions != null
   ) "permissions" "applies only to kind \"acp\"";
 
-  findUnaskedMode = import ./modes.nix { inherit lib; };
+  modesOf = import ./modes.nix { inherit lib; };
   modeWarnings = each agents (
     agent: options:
     let
@@ -81,7 +81,7 @@ let
       warningsOf =
         runner:
         let
-          mode = findUnaskedMode runner;
+          mode = (modesOf runner).firstUnasked;
           warning = "${at "agents.${agent}"}: the mode ${mode} runs commands without asking";
         in
         lib.optionals (runner != null && runner.kind == "acp" && mode != null) (

@@ -35,6 +35,23 @@ let
     withoutUnset (removeAttrs project [ "tokenFile" ])
     // lib.optionalAttrs (project.tokenFile != null) { token_env = tokenVariable name project; };
 
+  # The agent's projects that have a token, each with its name and its option below the agent.
+  withTokens =
+    agent:
+    let
+      place = source: if source.runner == null then "runner" else "sources.${source.name}.runner";
+      ofSource =
+        source:
+        lib.mapAttrsToList (name: project: {
+          inherit name project;
+          option = "${place source}.projects.${name}";
+        }) (projectsOf (runnerOf agent source));
+      hasToken = { project, ... }: project.tokenFile != null || project.token_env != null;
+    in
+    lib.unique (lib.filter hasToken (lib.concatMap ofSource (lib.attrValues agent.sources)));
+
+  forgeHosts = import ../egress/forges.nix { inherit lib; };
+
   # A placeholder, so that assertions.nix can report the missing runner.
   noRunner = {
     kind = "echo";
@@ -207,21 +224,38 @@ rec {
   # The token files of those projects.
   tokens =
     agent:
+    lib.concatMap (
+      {
+        name,
+        option,
+        project,
+      }:
+      lib.optional (project.tokenFile != null) {
+        inherit project;
+        option = "${option}.tokenFile";
+        file = project.tokenFile;
+        credential = "forge-token-${name}";
+        variable = tokenVariable name project;
+      }
+    ) (withTokens agent);
+
+  # The forge of each project with a token. See egress/forges.nix for its `server`.
+  forges =
+    agent:
+    map (one: {
+      inherit (one) name option;
+      url = forgeHosts.urlOf one.project;
+      server = forgeHosts.locate one.project;
+    }) (withTokens agent);
+
+  # Whether people on a forge can start work of this runner.
+  obeysForge =
+    options:
     let
-      place = source: if source.runner == null then "runner" else "sources.${source.name}.runner";
-      ofSource =
-        source:
-        lib.mapAttrsToList (name: project: {
-          inherit project;
-          option = "${place source}.projects.${name}.tokenFile";
-          file = project.tokenFile;
-          credential = "forge-token-${name}";
-          variable = tokenVariable name project;
-        }) (projectsOf (runnerOf agent source));
+      fixes = project: (project.follow or null) == "fix";
+      hasLabel = project: lib.defaultTo "" (project.issue_label or null) != "";
     in
-    lib.unique (
-      lib.filter (token: token.file != null) (lib.concatMap ofSource (lib.attrValues agent.sources))
-    );
+    lib.any (project: fixes project || hasLabel project) (lib.attrValues (projectsOf options));
 
   # The files that the agent's runner loads: its credentials by name, and all of them.
   runnerCredentials =

@@ -13,6 +13,7 @@ let
         owner = options.owner != null;
         "sandbox.readable" = options.sandbox.readable != [ ];
         "sandbox.writable" = options.sandbox.writable != [ ];
+        inherit (options) unattended;
       };
     in
     map (name: "${name}: needs isolate = true") (lib.attrNames (lib.filterAttrs (_: lib.id) isSet))
@@ -54,20 +55,13 @@ let
     );
 
   inherit (import ../egress/credentials.nix { inherit lib; }) mayHaveOwn;
-  cloudSwitches = lib.concatStringsSep "|" [
-    "CLAUDE_CODE_USE_(BEDROCK|MANTLE|ANTHROPIC_AWS|FOUNDRY|VERTEX|ANTHROPIC_GOOGLE)"
-    "GOOGLE_GENAI_USE_VERTEXAI"
-  ];
-  selectsCloud =
-    name: value:
-    builtins.match cloudSwitches name != null
-    && builtins.match "1|true|yes|on" (lib.toLower value) != null;
+  billing = import ./billing.nix { inherit lib; };
 
   # Evaluation cannot read secret files, so the runner checks again, in spending/countable.py.
   obstaclesToCounting =
     options: runner:
     let
-      clouds = lib.attrNames (lib.filterAttrs selectsCloud runner.environment);
+      clouds = billing.clouds runner;
     in
     if !options.isolate then
       [ "only the proxy of isolate = true counts model calls" ]
@@ -91,6 +85,22 @@ let
       )
     );
 
+  ofUnattended =
+    options:
+    let
+      isCoding = source: (derived.runnerOf options source).kind == "acp";
+    in
+    lib.optional (
+      options.unattended && !lib.any isCoding (lib.attrValues options.sources)
+    ) "unattended: needs a coding agent; set runner.preset, or a runner of kind \"acp\"";
+
+  ofForge =
+    forge:
+    lib.optional (forge.url != null && forge.server == null) (
+      "${forge.option}.forge_url: must be like https://git.example.org, "
+      + "with a host name and without a login"
+    );
+
   ofAgent =
     options:
     map
@@ -100,9 +110,12 @@ let
       })
       (
         lib.unique (lib.concatMap (ofCap options) (lib.attrValues options.sources))
+        ++ ofUnattended options
         ++ (
           if options.isolate then
-            withIsolation options ++ lib.concatMap (ofToken options) (derived.tokens options)
+            withIsolation options
+            ++ lib.concatMap (ofToken options) (derived.tokens options)
+            ++ lib.concatMap ofForge (derived.forges options)
           else
             withoutIsolation options
         )

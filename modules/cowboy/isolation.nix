@@ -33,6 +33,11 @@ let
       tokens = lib.listToAttrs (
         map (token: lib.nameValuePair token.variable token.credential) (derived.tokens options)
       );
+      forges = lib.listToAttrs (
+        map (forge: lib.nameValuePair forge.name forge.server.host) (
+          lib.filter (forge: forge.server != null) (derived.forges options)
+        )
+      );
       inherit (options.sandbox) readable writable;
       hidden =
         derived.runnerSecrets options ++ lib.catAttrs "keyFile" (lib.attrValues options.apis);

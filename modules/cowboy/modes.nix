@@ -1,5 +1,4 @@
-# The first mode of a runner in which the agent approves tool calls by itself, or null.
-# `corral doctor` reads the same table.
+# A runner's vendor and modes. `corral doctor` and `corral up` read the same tables.
 { lib }:
 runner:
 let
@@ -15,9 +14,13 @@ let
   name = lib.findFirst isRun runner.preset (lib.attrNames vendors);
   vendor = if name == null then { } else vendors.${name};
 
+  variable = vendor.variable or "";
+  ofVariable = runner.environment.${variable} or "";
+  ofPreset = presets.${toString runner.preset}.runner.environment.${variable} or "";
+
   first = lib.findFirst (mode: mode != null && mode != "") "" [
     runner.mode
-    (runner.environment.${vendor.variable or ""} or null)
+    ofVariable
     (vendor.default or null)
   ];
 
@@ -29,4 +32,27 @@ let
   ];
   isUnasked = mode: lib.any (one: lib.elem (one.freedom.${mode} or null) unasked) candidates;
 in
-lib.findFirst isUnasked null ([ first ] ++ lib.optionals (runner.modes != null) runner.modes)
+{
+  # The variable with the key of the vendor's own provider, or null if any provider may serve it.
+  keyVariable = presets.${toString name}.key_variable or null;
+
+  # The first mode in which the agent approves tool calls by itself, or null.
+  firstUnasked = lib.findFirst isUnasked null (
+    [ first ] ++ lib.optionals (runner.modes != null) runner.modes
+  );
+
+  # The vendor's mode with this freedom, or null.
+  withFreedom =
+    freedom:
+    lib.findFirst (mode: vendor.freedom.${mode} == freedom) null (
+      lib.attrNames (vendor.freedom or { })
+    );
+
+  # Whether the host has chosen a mode in the vendor's variable.
+  isChosenByVariable =
+    !lib.elem ofVariable [
+      ""
+      ofPreset
+      (vendor.default or "")
+    ];
+}

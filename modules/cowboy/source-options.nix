@@ -8,7 +8,10 @@ let
 
   presets = lib.importJSON ../../python/corral/runner/vendors/presets.json;
 
-  # Each value of a preset is a default, so one variable can be overridden by itself.
+  unattended = import ./unattended.nix { inherit lib; };
+
+  # Each value of a preset is a default, so one variable can be overridden by itself. The mode and
+  # the turn's timeout also yield to `unattended`.
   fromPreset =
     { config, ... }:
     let
@@ -18,10 +21,10 @@ let
       config = lib.mkIf (config.preset != null) {
         kind = lib.mkDefault preset.kind;
         command = lib.mkDefault preset.command;
-        mode = lib.mkDefault (preset.mode or null);
+        mode = lib.mkOverride 1200 (preset.mode or null);
         linked_files = lib.mkDefault (preset.linked_files or null);
         shared_memory = lib.mkDefault (preset.shared_memory or null);
-        turn_timeout_s = lib.mkDefault preset.turn_timeout_s;
+        turn_timeout_s = lib.mkOverride 1200 preset.turn_timeout_s;
         approval_timeout_s = lib.mkDefault preset.approval_timeout_s;
         environment = lib.mapAttrs (_: lib.mkDefault) (preset.environment or { });
       };
@@ -55,7 +58,7 @@ let
     keepDefault = true;
   };
 
-  runner = types.submodule {
+  runnerModule = {
     imports = [ fromPreset ];
     options =
       optionsOf runnerSettings {
@@ -92,7 +95,8 @@ let
           note = ''
             The agent's user must be able to read each path, and to write a shared one. A clone adds
             git to its `path`. With `isolate`, the key `tokenFile` names a file with the forge's
-            token, which runs never see. Add the forge's hosts to `egress.allowedHosts`.
+            token, which runs never see. It opens the hosts of `forge_url`, by default GitHub's, to
+            the runner and to no sandbox.
             With `follow = "fix"` or `issue_label`, everybody who may write the repository can steer
             the agent and spend money, up to the bridge's `unprompted_budget`.
           '';
@@ -119,6 +123,14 @@ let
       };
   };
 
+  # The type of a runner of the agent with these options.
+  runner =
+    agent:
+    types.submodule [
+      runnerModule
+      (unattended agent)
+    ];
+
   sourceSettings = optionsOf schemas.source (
     lib.mapAttrs (_: withDefault) (import ../lib/sources.nix).defaults
     // {
@@ -134,12 +146,13 @@ in
   limits.options = optionsOf schemas.limits { };
 
   source =
+    agent:
     { name, ... }:
     {
       options = sourceSettings // {
         name = optionTypes.checkedName name;
         runner = mkOption {
-          type = types.nullOr runner;
+          type = types.nullOr (runner agent);
           default = null;
           example = {
             kind = "echo";

@@ -11,7 +11,7 @@ let
       value = cfg.redis.port;
     }
     ++ map (relay: {
-      option = "${relay.option}.port";
+      option = relay.portOption or "${relay.option}.port";
       value = relay.port;
     }) derived.guarded
   );

@@ -98,10 +98,19 @@ let
     option = "services.cowboy.agents.${agent}.user";
     value = options.user;
   }) cowboy.agents;
+
+  # Only a bridge on this host knows that it must give these agents a budget.
+  budgetWarnings = lib.optionals (!config.services.a2a-bridge.enable) (
+    map (
+      agent:
+      "services.cowboy.agents.${agent.name}: people on its forge can start work, which only a "
+      + "bridge's unprompted_budget limits; set one on the bridge's host"
+    ) (lib.filter derived.obeysForge (lib.attrValues derived.agents))
+  );
 in
 {
   config = lib.mkIf cfg.enable {
-    warnings = listenerWarnings;
+    warnings = listenerWarnings ++ budgetWarnings;
     assertions =
       problemIf (!config.services.cowboy.enable) "enable" "needs services.cowboy.enable"
       ++ problemIf (cfg.agents == { }) "agents" "at least one agent is required"

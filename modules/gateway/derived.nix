@@ -53,6 +53,8 @@ rec {
     lib.any (project: (project.token_env or null) != null && (project.follow or null) != "off") (
       lib.attrValues ((sourceOf agent).runner.projects or { })
     );
+  obeysForge = agent: cowboy.obeysForge ((sourceOf agent).runner or { });
+  needsBudget = agent: obeysForge agent || cowboy.agents.${agent.name}.unattended or false;
   issueProcesses =
     agent:
     let

@@ -3,14 +3,13 @@
   services = {
     cowboy = {
       drainOnSwitch = false; # spares the test five minutes
-      hostServices.gitea.port = 3000;
       agents.tailor.enable = false;
       agents.smith = {
         isolate = true;
-        hostServices = [ "gitea" ];
         sandbox.readable = [ "/opt/agents" ];
         runner.projects.shop = {
           forge = "gitea";
+          forge_url = "http://127.0.0.1:3000";
           tokenFile = "/var/lib/secrets/gitea";
         };
       };

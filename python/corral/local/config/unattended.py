@@ -1,5 +1,6 @@
 """`--unattended`: the ordinary settings that it stands for, and what a start says about them."""
 
+import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -18,8 +19,8 @@ from corral.runner.vendors.default import Freedom, Vendor
 from corral.runner.vendors.modes import find_freedom
 from corral.runner.vendors.registry import find_command_vendor, find_vendor
 
-TURN_TIMEOUT_S: Final = 8 * 3600
-TASK_COST_MAX: Final = 25
+# The NixOS modules read it too.
+_SAVED: Final = json.loads(Path(__file__).with_name("unattended.json").read_bytes())
 
 
 def choose_settings(table: Tables, folder: Path) -> Tables:
@@ -31,7 +32,7 @@ def choose_settings(table: Tables, folder: Path) -> Tables:
         raise UsageError("--unattended needs a coding agent", hint="add --preset or --acp")
     own = fold_copy(table)
     preset = read_preset(own["preset"]) if own.get("preset") else {}
-    settings: Tables = {"auto_continue": True, "turn_timeout_s": TURN_TIMEOUT_S}
+    settings: Tables = dict(_SAVED["always"])
     vendor = find_command_vendor(table.get("command") or preset.get("command", ()))
     variables = dict(own.get("environment", {}).items() - preset.get("environment", {}).items())
     has_own_default = vendor.find_default_mode(variables) != vendor.find_default_mode({})
@@ -40,7 +41,7 @@ def choose_settings(table: Tables, folder: Path) -> Tables:
     if len(projects := table.get("projects", {})) == 1:
         (settings["default_project"],) = projects
     if _is_billed_by_use(table, folder):
-        settings["task_cost_max"] = TASK_COST_MAX
+        settings |= _SAVED["billed_by_use"]
     return omit(settings, own)
 
 
@@ -59,7 +60,8 @@ def drop_reviewed_mode(table: Tables) -> Tables:
 
 
 def _find_reviewed_mode(vendor: Vendor) -> str:
-    modes = [mode for mode, freedom in vendor.mode_freedom.items() if freedom is Freedom.REVIEWED]
+    wanted = Freedom[_SAVED["freedom"].upper()]
+    modes = [mode for mode, freedom in vendor.mode_freedom.items() if freedom is wanted]
     return modes[0] if modes else ""
 
 

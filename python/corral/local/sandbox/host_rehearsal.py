@@ -23,11 +23,10 @@ from corral.local.sandbox.rehearsal_runs import (
     run_rehearsal,
 )
 from corral.runner.environment import Inheritance, for_runs
-from corral.runner.forge.api.github import locate_root
-from corral.runner.network.hosts import LOCAL_NAMES, parse_entries, parse_url
+from corral.runner.network.hosts import LOCAL_NAMES
 from corral.runner.planning.host_facts import FACTS_FILE, list_isolated
 from corral.runner.python_command import build_python_command
-from corral.runner.rehearsal.results import Need, Remedy, Result
+from corral.runner.rehearsal.results import Remedy
 from corral.runner.rehearsal.running_runner import check_runner
 from corral.runner.rehearsal.stage import Setup
 from corral.runner.sandbox.confinement import Sandbox
@@ -110,7 +109,6 @@ def main() -> None:
     try:
         setup = _build_setup(agent, project, command)
         results = run_rehearsal(setup).results
-        results += _check_forge_hosts(setup, results)
         restart = f"Run: systemctl restart cowboy-runner-{agent}"
         results += check_runner(setup, settings_of_host().runner_socket(agent), restart)
     except KeyboardInterrupt:
@@ -144,24 +142,6 @@ def _build_setup(agent: str, project: str, command: Sequence[str]) -> Setup:
         project=project,
         command=command,
     )
-
-
-def _check_forge_hosts(setup: Setup, results: Sequence[Result]) -> list[Result]:
-    """The runner's proxy admits the forge by itself, but the host's proxy behind it does not."""
-    forge = setup.plan.forges.get(setup.project)
-    network = setup.sandbox.network
-    if forge is None or network is None or all(result.has_passed for result in results):
-        return []
-    listed = parse_entries((*network.hosts, *(network.askable or ())))
-    urls = [forge["url"]]
-    if forge["kind"] == "github":
-        urls.append(locate_root(forge["url"]))
-    needs = [
-        Need(f"The token needs {host}.", Remedy.HOST, str(host))
-        for host in map(parse_url, urls)
-        if host and not host.is_covered(listed)
-    ]
-    return [Result("the forge's hosts", False, needs)] if needs else []
 
 
 def word_remedy(agent: str, project: str, remedy: Remedy, value: str) -> str:

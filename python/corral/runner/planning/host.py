@@ -14,7 +14,8 @@ from corral.core import files, logs
 from corral.core.errors import ConfigError
 from corral.core.wire.chats import derive_channel
 from corral.runner.environment import Inheritance
-from corral.runner.network.plan import NetworkPlan
+from corral.runner.network.hosts import parse_entries, parse_url
+from corral.runner.network.plan import ForgePlan, NetworkPlan
 from corral.runner.network.spec import LOOPBACK
 from corral.runner.planning import mounts, owners
 from corral.runner.planning.forges import add_forges
@@ -80,6 +81,9 @@ def isolate_runs(
     except OSError as error:
         raise ConfigError(f"isolate: cannot create the homes: {error}") from None
     plan = add_forges(plan, _merge_projects(runners), [Sandbox(plan)])
+    if plan.forges:
+        forges = {name: _check_forge(name, forge, facts) for name, forge in plan.forges.items()}
+        plan = replace(plan, forges=forges)
     # An API whose key the proxy knows is closed again. The others get a plain relay.
     apis = [f"{LOOPBACK}:{port}" for port in facts.api_ports]
     network = NetworkPlan(
@@ -90,6 +94,22 @@ def isolate_runs(
     )
     plan = close_network(plan, network, runners, unit.given)
     return replace(unit, given={**unit.given, **tokens}, directory=work, sandbox=Sandbox(plan))
+
+
+def _check_forge(project: str, forge: ForgePlan, facts: HostFacts) -> ForgePlan:
+    """Withhold the token unless its server is the project's own forge or an allowed host.
+
+    Without a `forge_url`, the project's remote names the server, and somebody may have planted
+    that. The host's proxy would not stop it: it also admits storage that anybody can rent.
+    """
+    if forge.problem:
+        return forge
+    host = parse_url(forge.url)
+    trusted = parse_entries([facts.forges.get(project, ""), *facts.allowed_hosts])
+    if host and host.is_covered(trusted):
+        return forge
+    problem = f"its remote leads to {forge.url}; if the token belongs there, set forge_url"
+    return ForgePlan(variable=forge.variable, problem=problem)
 
 
 def _check_paths(plan: SandboxPlan, private: Sequence[Path]) -> None:

@@ -23,6 +23,7 @@ class HostFacts:
     api_ports: tuple[int, ...] = ()
     credentials: tuple[str, ...] = ()  # those that the agent may read
     tokens: Mapping[str, str] = field(default_factory=dict)  # a credential for each `token_env`
+    forges: Mapping[str, str] = field(default_factory=dict)  # each project's, as `HOST[:PORT]`
     readable: tuple[Path, ...] = ()
     writable: tuple[Path, ...] = ()
     hidden: tuple[Path, ...] = ()

@@ -11,7 +11,10 @@ import pytest
 from corral.core.errors import ConfigError
 from corral.cowboy.host_isolation import isolate_agent
 from corral.cowboy.settings import CowboySettings
+from corral.runner.environment import Inheritance
 from corral.runner.planning.git_servers import find_server
+from corral.runner.planning.host import isolate_runs
+from corral.runner.planning.host_facts import HostFacts
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write, write_script
 from tests.harness.forge.mocks import GitHubMock
@@ -99,13 +102,47 @@ async def test_an_earlier_clone_is_pushed_with_a_token_from_a_file(runner, turn_
         branch = await runner.say(f"sh {COMMIT} Earlier; git branch --show-current")
         write(tmp_path / "credentials/token", f"{mock.token}\n")
         write(tmp_path / "credentials/shown", "")
-        turn_on(tokens=TOKENS, credentials=["shown"])
+        forges = {"shop": mock.url.removeprefix("http://")}
+        turn_on(tokens=TOKENS, credentials=["shown"], forges=forges)
         project = {"path": str(shop.home / "shop"), "token_env": "SHOP_TOKEN", "forge": "github"}
         await runner.start(projects={"shop": project}, default_project="shop")
         pushed = await runner.say("sh git push; git log -1 --format='%H %s'")
         assert f"{mock.read_branch(branch.split()[0])} Earlier" in pushed
         search = f"ls $CREDENTIALS_DIRECTORY; grep -rls {mock.token} {tmp_path} /proc/*/environ"
         assert await runner.say(f"sh {search}") == f"shown\n\n{NO_PUSH}"
+
+
+@pytest.mark.parametrize(
+    ("facts", "gets_token"),
+    [
+        ({"forges": {"shop": "127.0.0.1:1"}}, True),
+        ({"allowed_hosts": ("127.0.0.1:1",)}, True),
+        ({"forges": {"shop": "127.0.0.1:2"}}, False),
+        ({"forges": {"other": "127.0.0.1:1"}}, False),
+        ({"askable_hosts": ("127.0.0.1:1",)}, False),
+    ],
+)
+def test_a_remote_gets_the_token_only_as_its_forge_or_an_allowed_host(
+    tmp_path, monkeypatch, facts, gets_token
+):
+    monkeypatch.setenv("HOME", str(tmp_path / "old"))
+    remote = "git -C shop remote add origin https://127.0.0.1:1/acme/shop.git"
+    subprocess.run(["sh", "-c", f"git init -q shop && {remote}"], cwd=tmp_path, check=True)
+    write(tmp_path / "credentials/token", "the-forge-token")
+    project = {"path": str(tmp_path / "shop"), "checkout": "clone", "token_env": "SHOP_TOKEN"}
+    isolated = isolate_runs(
+        AGENT,
+        HostFacts(state=tmp_path / "state", tokens=TOKENS, **facts),
+        [{"kind": "acp", "command": ["true"], "projects": {"shop": project | {"forge": "gitea"}}}],
+        Inheritance({"CREDENTIALS_DIRECTORY": str(tmp_path / "credentials")}),
+        channels=tmp_path / "channels",
+        runtime=tmp_path / "run",
+    )
+    isolated.reload()
+    assert ("shop" in isolated.forges) == gets_token
+    assert ("set forge_url" in isolated.find_token_problem("shop")) != gets_token
+    assert isolated.sandbox.plan.network.hosts == facts.get("allowed_hosts", ())
+    assert "the-forge-token" not in str(isolated.variables)
 
 
 def list_git_settings(variables):
@@ -136,7 +173,7 @@ async def test_git_settings_in_the_old_home_get_neither_the_token_nor_a_process(
     write(tmp_path / "credentials/token", "the-forge-token")
     if variable:
         monkeypatch.setenv(variable, str(tmp_path / ".gitconfig"))
-    plans = turn_on(tokens=TOKENS)
+    plans = turn_on(tokens=TOKENS, forges={"shop": "127.0.0.1:1"})
     project = {"path": str(shop.home / "shop"), "token_env": "SHOP_TOKEN", "forge": "github"}
     await runner.start(projects={"shop": project}, default_project="shop")
     assert (await runner.say("sh cat file")).startswith("two")
