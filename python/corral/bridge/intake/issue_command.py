@@ -147,11 +147,22 @@ class IssueCommand:
         async with unprompted.open_locked(ledger) as connection:
             stored = await connection.fetchrow(SQL["read"], row["notice_id"])
             if stored["command"] is not None:
+                report = _date_back(report, stored["age_s"])
                 reply = await _accept_issues(connection, row, arguments, report, home)
                 await connection.execute(SQL["finish"], row["notice_id"], reply)
                 crashpoint(crashpoints.ISSUE_COMMAND_WRITTEN)
         crashpoint(crashpoints.ISSUE_COMMAND_COMMITTED)
         return await self._read_reply(row)
+
+
+def _date_back(report: Report, age_s: float) -> Report:
+    """Return the report with the forge's time at which the command was written.
+
+    The bridge or the agent may have been offline since. Only a duration passes from our clock to
+    the forge's, so the two need not agree.
+    """
+    age_s = min(max(age_s, 0), report.forge_time_s)
+    return replace(report, forge_time_s=report.forge_time_s - int(age_s))
 
 
 async def _accept_issues(
@@ -199,6 +210,7 @@ def _build_request(row: Row, report: Report, entry: Entry, instructions: str) ->
         context_key=_find_chat_key(row),
         plain=row["plain"],
         digest=entry.digest,
+        handed_over_s=report.forge_time_s,
         instructions=instructions,
     )
 

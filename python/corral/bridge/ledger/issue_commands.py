@@ -16,7 +16,8 @@ SQL: Final = load_sql("corral.bridge", "sql/issue_commands.sql")
 
 
 async def store(connection: Connection, notice_id: str, command: Mention) -> None:
-    await connection.execute(SQL["store"], notice_id, storable(command.text), command.plain)
+    age_s = max(command.age_s or 0.0, 0.0)  # another server's clock may be ahead
+    await connection.execute(SQL["store"], notice_id, storable(command.text), command.plain, age_s)
 
 
 async def drop(connection: Connection, room_id: str, sender: str) -> str:

@@ -52,6 +52,7 @@ class IssueTask:
     repository: str
     number: int
     digest: str
+    handed_over_s: int
     by_label: bool
     instructions: str | None
     owner: str
@@ -89,6 +90,7 @@ class IssueRequest:
     context_key: str | None = None  # of the chat; None: the room's conversation
     plain: bool = False  # answered as in a direct chat
     digest: str = ""
+    handed_over_s: int = 0
     by_label: bool = False
     instructions: str = ""
 
@@ -149,6 +151,7 @@ async def _insert_task(connection: Connection, request: IssueRequest) -> None:
         add_branch(request.context_key or request.room_id, branch),
         context_id,
         stopped is not None,
+        request.handed_over_s,
     )
 
 

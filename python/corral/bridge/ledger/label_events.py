@@ -72,6 +72,7 @@ async def _accept(connection: Connection, ghost: str, event: LabelEvent, chat: O
         room_id=chat.room_id,
         plain=chat.plain,
         by_label=True,
+        handed_over_s=event.handed_over_s,
     )
     accepted = await issues.accept(connection, request)
     if refusal := _REFUSALS.get(accepted.verdict):

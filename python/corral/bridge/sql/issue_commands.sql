@@ -1,10 +1,12 @@
 -- `!issue` and `!issues`. See corral/bridge/ledger/issue_commands.py.
 
 -- name: store
-UPDATE bridge_room_notices SET command = $2, plain = $3 WHERE notice_id = $1;
+UPDATE bridge_room_notices SET command = $2, plain = $3, command_age_s = $4 WHERE notice_id = $1;
 
 -- name: read
-SELECT command, body FROM bridge_room_notices WHERE notice_id = $1;
+SELECT command, body,
+       command_age_s + extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
+  FROM bridge_room_notices WHERE notice_id = $1;
 
 -- name: finish
 -- Replace the command with its reply $2, unless it has one.

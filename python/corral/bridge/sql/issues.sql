@@ -24,8 +24,9 @@ SELECT count(*) FROM bridge_issues WHERE ghost = $1 AND state = 'waiting' AND NO
 
 -- name: insert
 INSERT INTO bridge_issues (task_id, ghost, project, repository, number, digest, by_label, instructions,
-                           owner, room_id, thread_root, plain, context_key, context_id, continues)
-VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15);
+                           owner, room_id, thread_root, plain, context_key, context_id, continues,
+                           handed_over_s)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16);
 
 -- name: end_waiting
 -- End those of the tasks $1 that wait, for the reason $2.

@@ -245,6 +245,7 @@ class JobRun:
             by_label=task.by_label,
             starts=job.starts_issue,
             continues=task.continues,
+            handed_over_s=task.handed_over_s,
         )
         unprompted = not job.rules.is_prompted
         return replace(chat, issue=assignment, unprompted=unprompted, one_off=False, lineage="")

@@ -4,11 +4,14 @@ The runner knows the forge, and the bridge knows people. A query is the text of 
 message, and its reply is a `Report`. A task's messages have an `Assignment` in their chat, and
 their results a `Result` among their facts. A `LabelEvent` is a fact of late output, which only the
 runner can set.
+
+A task's *hand-over* is its `!issue` or its label. Its time is in Unix seconds of the forge's clock,
+because the runner compares it with the times of comments. It is 0 if it is unknown.
 """
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any, Final
@@ -21,6 +24,7 @@ QUERY: Final = "/corral-issues"
 NUMBERS_MAX: Final = 50
 NUMBER_MAX: Final = 2**31 - 1
 TEXT_MAX_CHARS: Final = 400
+TIME_MAX_S: Final = 2**35
 _ID: Final = re.compile("[a-z0-9_]{0,64}")
 _INVALID: Final = (ValueError, LookupError, TypeError, OverflowError, RecursionError)
 
@@ -54,6 +58,7 @@ class Report:
     url: str = ""  # of the repository's web page, with which links to its issues begin
     entries: Sequence[Entry] = ()
     refusal: str = ""  # Corral's sentence on why no issue can be taken, such as a missing token
+    forge_time_s: int = 0  # when the issues were read, by the forge's clock
 
     def encode(self) -> str:
         return _encode(self)
@@ -70,6 +75,7 @@ class Assignment:
     by_label: bool = False  # it has a follow-up turn's rights, and starts only with its label
     starts: bool = False  # this message begins the task, and is neither a retry nor a reply
     continues: bool = False  # it begins again, in the conversation of a task that was stopped
+    handed_over_s: int = 0
 
 
 class Obstacle(StrEnum):
@@ -112,6 +118,7 @@ class LabelEvent:
     repository: str
     number: int = 0  # 0 in a notice about several issues
     owner: str = ""  # the project's `issue_owner`, if that is set
+    handed_over_s: int = 0
 
     def encode(self) -> str:
         return _encode(self)
@@ -142,6 +149,7 @@ def decode_report(text: str) -> Report | None:
             url=_read_text(value["url"]),
             entries=tuple(map(_read_entry, value["entries"][:NUMBERS_MAX])),
             refusal=_read_text(value["refusal"]),
+            forge_time_s=read_time(value, "forge_time_s"),
         )
     except _INVALID:
         return None
@@ -169,6 +177,7 @@ def read_assignment(value: Any) -> Assignment | None:
             by_label=value["by_label"] is True,
             starts=value["starts"] is True,
             continues=value["continues"] is True,
+            handed_over_s=read_time(value, "handed_over_s"),
         )
     except _INVALID:
         return None
@@ -197,6 +206,7 @@ def read_label_event(value: Any) -> LabelEvent | None:
             repository=_read_id(value["repository"]),
             number=_read_number(value["number"]),
             owner=_read_text(value["owner"]),
+            handed_over_s=read_time(value, "handed_over_s"),
         )
     except _INVALID:
         return None
@@ -210,6 +220,14 @@ def decode_result(text: str) -> Result | None:
 
 def decode_label_event(text: str) -> LabelEvent | None:
     return read_label_event(_parse(text))
+
+
+def read_time(fields: Mapping[str, Any], key: str) -> int:
+    """Return a time in Unix seconds. A missing or invalid one is 0, which grants the least."""
+    time_s = fields.get(key)
+    if isinstance(time_s, int | float) and 0 < time_s < TIME_MAX_S:
+        return int(time_s)
+    return 0
 
 
 def _parse(text: str) -> object:

@@ -19,6 +19,7 @@ from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 
 pytestmark = pytest.mark.suite("ci")
 URL = "https://forge.example/team/shop"
+FORGE_TIME_S = 1_000_000_000  # its clock is far from ours
 NUMBERS = "SELECT array_agg(number ORDER BY seq) FROM bridge_issues"
 
 
@@ -30,6 +31,7 @@ class Runner:
         self.entries = {}
         self.refusal = ""
         self.queries = []
+        self.tasks = []
         self.is_online = asyncio.Event()
         self.is_online.set()
         self._send = chat.agent.send
@@ -42,6 +44,8 @@ class Runner:
         numbers = wire.decode_query(sent.text)
         if numbers is None:
             is_task = sent.chat and sent.chat.issue
+            if is_task:
+                self.tasks.append(sent.chat.issue)
             return await self._send(replace(sent, text="task inf x") if is_task else sent)
         self.queries.append(sent)
         await self.is_online.wait()
@@ -51,6 +55,7 @@ class Runner:
         report = Report(
             project="shop", repository="r1", url=URL, entries=entries, refusal=self.refusal
         )
+        report = replace(report, forge_time_s=FORGE_TIME_S)
         return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report.encode()))
 
     async def ask(self, command, sender=ALICE, room=DIRECT):
@@ -110,6 +115,19 @@ async def test_a_command_outlasts_a_restart_and_a_repeat_does_not_double_it(
     assert len(chat.find_posts(event["event_id"], DIRECT)) == 2
     assert await chat.ledger.fetchval(NUMBERS) == [12]
     assert not await chat.ledger.fetchval("SELECT count(command) FROM bridge_room_notices")
+
+
+async def test_the_hand_over_is_when_the_command_was_written_by_the_forges_clock(chat, runner):
+    runner.is_online.clear()
+    await chat.start()
+    event = chat.add_message("!issue 12", room=DIRECT)
+    await chat.deliver(event | {"unsigned": {"age": 600_000}})  # the bridge was down
+    await chat.wait_for(lambda: runner.queries, "the query")
+    agent_was_down = "UPDATE bridge_room_notices SET created_at = created_at - interval '1200 s'"
+    await chat.ledger.execute(agent_was_down)
+    runner.is_online.set()
+    await chat.wait_for(lambda: runner.tasks, "the task")
+    assert 1800 <= FORGE_TIME_S - runner.tasks[0].handed_over_s < 2100
 
 
 async def test_stopping_everything_drops_a_command_that_has_no_reply_yet(chat, runner):

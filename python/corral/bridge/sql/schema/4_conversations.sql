@@ -63,6 +63,7 @@ CREATE TABLE bridge_room_notices (
     body        text,  -- content: cleared once it is posted
     named_jobs  text[],  -- their messages are read from the room
     command     text,  -- content: an `!issue` that has no reply yet
+    command_age_s float8    NOT NULL DEFAULT 0,  -- how old its message was at created_at
     plain       boolean     NOT NULL DEFAULT false,  -- its tasks are answered as in a direct chat
 
     -- Outcome

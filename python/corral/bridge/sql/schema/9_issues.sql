@@ -10,6 +10,7 @@ CREATE TABLE bridge_issues (
     repository   text        NOT NULL,
     number       integer     NOT NULL,
     digest       text        NOT NULL,
+    handed_over_s bigint     NOT NULL DEFAULT 0,  -- by the forge's clock; 0: unknown
     by_label     boolean     NOT NULL,
     instructions text,  -- content: cleared when it ends, or a day later if it can be retried
 
