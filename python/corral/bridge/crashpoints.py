@@ -16,6 +16,7 @@ WAITING = register("bridge.wait.committed", "a wait is recorded; the job is not 
 WAIT_ENDED = register("bridge.wait.ended", "a wait has ended; the response is not recorded")
 ABANDONED = register("bridge.abandon.committed", "a task is given up, but not cancelled")
 ABANDON_CALLED = register("bridge.abandon.answered", "that task was cancelled; not recorded")
+STOP_CONFIRMED = register("stops.confirmation.committed", "a late confirmation is not posted")
 RESULT = register("bridge.result.committed", "the result is committed, but not posted")
 PLACEHOLDER_SENT = register("bridge.placeholder.sent", "the room has a placeholder, not recorded")
 PLACEHOLDER = register("bridge.placeholder.committed", "the placeholder is recorded, not edited")

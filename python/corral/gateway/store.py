@@ -16,7 +16,8 @@ from corral.core.failures import texts
 from corral.core.failures.kinds import Leftover
 from corral.core.sqlite import SqliteReader, SqliteWriter, migrations
 from corral.core.sqlite.files import Schema
-from corral.core.wire import costs
+from corral.core.text import join_paragraphs
+from corral.core.wire import costs, push_line, status_facts
 from corral.core.wire.status_facts import Failure, StatusFacts
 from corral.core.wire.waits import NOT_STARTED_OUTCOME, STARTED, Stopped, Wait
 from corral.gateway import domain
@@ -266,10 +267,10 @@ def _queue_cancellation(conn: sqlite3.Connection, row: sqlite3.Row) -> None:
 
 
 def _fail_stopped(
-    conn: sqlite3.Connection, row: sqlite3.Row, stopped: Stopped, now_ms: int
+    conn: sqlite3.Connection, row: sqlite3.Row, stopped: Stopped, now_ms: int, pushes: str = ""
 ) -> None:
     if stopped.started:
-        text = f"{domain.UNANSWERED}\n\n{stopped.actions}".strip()
+        text = join_paragraphs(domain.UNANSWERED, stopped.actions, pushes)
         transition(conn, row, State.FAILED, text, now_ms, _EXPIRED)
     else:
         transition(conn, row, State.FAILED, domain.UNSTARTED, now_ms, NOT_STARTED_OUTCOME)
@@ -483,7 +484,8 @@ def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
         if is_progress:
             return False
         if answer.state in {State.CANCELED, State.INPUT_REQUIRED}:  # the question is withdrawn
-            _fail_stopped(conn, row, _describe_stop(conn, row, answer), now_ms)
+            stopped = _describe_stop(conn, row, answer)
+            _fail_stopped(conn, row, stopped, now_ms, _find_pushes(answer))
             return True
     if answer.phase:
         if _apply_phase(conn, row, answer, now_ms):
@@ -514,17 +516,34 @@ def _record_unaccepted(
     if answer.stopped and row["cost_pending"]:
         _record_stop(conn, row, _describe_stop(conn, row, answer), answer.facts)
     elif _has_outrun_cancellation(row, answer):
-        stopped = Stopped(started=True, actions=texts.LEFTOVERS[Leftover.TOO_LATE])
-        _record_stop(conn, row, stopped, StatusFacts(Failure(leftovers=Leftover.TOO_LATE)).encode())
+        _record_overtaken_result(conn, row, answer)
     if answer.state is not State.WORKING:
         values = {"task": row["id"], "state": answer.state.value, "now_ms": now_ms}
         conn.execute(SQL["insert_late"], values)
 
 
 def _has_outrun_cancellation(row: sqlite3.Row, answer: Answer) -> bool:
-    """Whether the turn of a cancelled task completed before cowboy got the cancellation."""
+    """Whether the turn of a cancelled task ended before cowboy got the cancellation."""
     is_awaited = row["state"] == State.CANCELED and bool(row["cost_pending"])
-    return is_awaited and answer.state is State.COMPLETED
+    return is_awaited and answer.state is not State.WORKING
+
+
+def _record_overtaken_result(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer) -> None:
+    """Keep what stays true of a result that no client gets, because its task was cancelled."""
+    pushes = _find_pushes(answer)
+    if answer.state is State.COMPLETED:
+        stopped = Stopped(started=True, actions=texts.LEFTOVERS[Leftover.TOO_LATE])
+        failure = Failure(leftovers=Leftover.TOO_LATE, pushes=pushes)
+        _record_stop(conn, row, stopped, StatusFacts(failure).encode())
+    elif pushes:
+        _record_stop(conn, row, Stopped(started=True), StatusFacts(Failure(pushes=pushes)).encode())
+
+
+def _find_pushes(answer: Answer) -> str:
+    """Return the line about the turn's pushes: a notice's fact, or the end of a reply."""
+    if failure := status_facts.decode(answer.facts).failure:
+        return failure.pushes
+    return push_line.find_report(answer.text)
 
 
 def _apply_phase(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> bool:

@@ -218,7 +218,7 @@ class RunTable:
         self._starter.withdraw_question(turn)
         entry = self._find(turn, attempt) or self._adopt_wake(turn, attempt)
         if entry is None:
-            self._send_state(turn, attempt)
+            self._send_state(turn, attempt, is_stop=True)
         elif entry.finished:
             self._send_result(turn, entry)
         else:
@@ -289,7 +289,7 @@ class RunTable:
             self._send(Finished(turn, entry.attempt, result))
             crashpoint(RESULT_SENT)
 
-    def _send_state(self, turn: str, attempt: int) -> None:
+    def _send_state(self, turn: str, attempt: int, *, is_stop: bool = False) -> None:
         entry = self._find(turn, attempt)
         if entry is not None and entry.state is not RunPhase.UNKNOWN:
             self._send(RunState(turn, attempt, entry.state, entry.result))
@@ -301,4 +301,4 @@ class RunTable:
             work = self._starter.read_work(turn)
             failure = self._starter.read_failure(turn)
             state = RunState(turn, attempt, RunPhase.UNKNOWN, None, work, failure)
-            self._starter.send_lost_state(state, self._send)
+            self._starter.send_lost_state(state, self._send, is_stop=is_stop)

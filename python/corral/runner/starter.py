@@ -291,9 +291,11 @@ class Starter:
         pool = self._pools.get(source_of(turn))
         return pool.work.read_mark(turn) if pool and pool.plan.auto_continue else NO_FAILURE
 
-    def send_lost_state(self, state: RunState, send: Callable[[RunState], None]) -> None:
+    def send_lost_state(
+        self, state: RunState, send: Callable[[RunState], None], *, is_stop: bool
+    ) -> None:
         if pool := self._pools.get(source_of(state.turn)):
-            send = partial(pool.push_lines.send_lost_state, send=send)
+            send = partial(pool.push_lines.send_lost_state, send=send, is_stop=is_stop)
         self._countings.send_lost_state(source_of(state.turn), state, send)
 
     def expect_restart(self) -> None:

@@ -8,7 +8,8 @@ from corral.core.clock import ManualClock
 from corral.core.failures.kinds import Leftover
 from corral.core.failures.texts import LEFTOVERS
 from corral.core.wire import waits
-from corral.core.wire.status_facts import decode
+from corral.core.wire.push_line import LABEL
+from corral.core.wire.status_facts import Failure, StatusFacts, decode
 from corral.gateway import domain, wire
 from corral.gateway.domain import DAY_S, Send, State
 from corral.gateway.relay import parse_outbox_entry
@@ -95,6 +96,17 @@ async def test_a_cancellation_that_comes_after_the_turn_says_that_nothing_was_st
     assert task.state is State.CANCELED
     assert task.stopped.actions == LEFTOVERS[Leftover.TOO_LATE]
     assert decode(task.facts).failure.leftovers == Leftover.TOO_LATE
+
+
+@pytest.mark.parametrize("outcome", ["completed", "input_required", "interrupted"])
+async def test_a_result_that_a_cancellation_overtakes_keeps_its_pushes(gateway, outcome):
+    line = f"{LABEL} Pushed `corral/1`."
+    facts = StatusFacts(Failure(pushes=line)).encode() if outcome == "interrupted" else ""
+    await report(gateway, corral_phase="started")
+    await gateway.cancel(ANN, TASK)
+    task = await report(gateway, outcome, content=f"Done.\n\n{line}", corral_facts=facts)
+    assert (task.state, task.cost_pending) == (State.CANCELED, False)
+    assert decode(task.facts).failure.pushes == line
 
 
 async def test_neither_waiting_nor_sleeping_uses_a_turns_time(gateway):

@@ -65,6 +65,11 @@ def owed_cancellation() -> Change:
     return ("cancellation", True, False, None)  # owed, not sent, and no actions are known
 
 
+def awaited_confirmation() -> Change:
+    """The transition that keeps a sent cancellation until the work has ended, likewise."""
+    return ("cancellation", True, True, None)
+
+
 def conversion_to_notice() -> Change:
     """The transition that turns an unsent follow-up turn into a notice, likewise."""
     return ("become_notice",)

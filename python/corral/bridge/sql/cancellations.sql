@@ -1,4 +1,5 @@
--- Cancellations that an ended job still owes its agent. The due time is the fence.
+-- Cancellations that an ended job still owes its agent, or that are not confirmed yet.
+-- The due time is the fence.
 
 -- name: claim
 -- $1 the delay that keeps other workers off them, $2 limit, $3 how long one is kept
@@ -9,7 +10,8 @@ WITH taken AS MATERIALIZED (
 )
 UPDATE bridge_delegations AS d SET cancel_due_at = statement_timestamp() + $1::interval
   FROM taken WHERE d.job_id = taken.job_id
-RETURNING d.*, d.terminal_at < statement_timestamp() - $3::interval AS expired;
+RETURNING d.*, d.terminal_at < statement_timestamp() - $3::interval AS expired,
+          extract(epoch FROM statement_timestamp() - d.terminal_at)::float8 AS age_s;
 
 -- name: prepare
 UPDATE bridge_delegations SET cancel_sent = true
@@ -20,3 +22,17 @@ UPDATE bridge_delegations SET cancel_sent = true
 UPDATE bridge_delegations
    SET cancel_due_at = statement_timestamp() + $3::interval, cancel_sent = $4
  WHERE job_id = $1 AND cancel_due_at = $2;
+
+-- name: confirm
+-- Drop the cancellation, and reply to its job's notice with the notice $3 and the text $4.
+-- That has the kind of a schedule's notices, which every release can post.
+WITH job AS (
+    UPDATE bridge_delegations SET cancel_due_at = NULL
+     WHERE job_id = $1 AND cancel_due_at = $2 RETURNING *
+)
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root, body)
+SELECT $3, 'schedule', coalesce(moved_to, room_id), ghost, sender,
+       CASE WHEN moved_to IS NULL THEN primary_event_id END,
+       CASE WHEN moved_to IS NULL THEN thread_root END, $4
+  FROM job
+ON CONFLICT DO NOTHING;

@@ -2,6 +2,9 @@
 
 The cancellation is committed with the job's result. It is sent again only if it was not sent, or
 to an idempotent agent.
+
+A job's notice waits only a few seconds for the work to end. If it had to say that the work may
+still run, the cancellation is kept, and a second notice has the confirmation and the pushes.
 """
 
 import asyncio
@@ -10,8 +13,10 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge import crashpoints, ports
+from corral.bridge import crashpoints, ids, ports
+from corral.bridge.a2a import content
 from corral.bridge.domain import Reason
+from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.jobs import Job
@@ -21,6 +26,7 @@ from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
 from corral.core.text import join_paragraphs, storable
+from corral.core.wire import push_line
 from corral.core.wire.status_facts import NO_FAILURE
 from corral.core.wire.waits import STOP_WAIT_S
 
@@ -30,6 +36,7 @@ CALL_TIMEOUT_S: Final = 15.0  # above the connect timeout, which proves that not
 STOP_POLL_S: Final = 0.5
 BATCH: Final = 32
 UNCONFIRMED: Final = "The agent has not confirmed the cancellation, so the work may still run."
+CONFIRMED: Final = "The agent has now confirmed the cancellation."
 KEPT: Final = f"I keep trying to cancel it for up to {KEPT_FOR.days} days."
 
 _log = logs.get("bridge.worker")
@@ -43,15 +50,35 @@ async def cancel_abandoned(run: JobRun) -> None:
     if isinstance(response, ports.NotSent | ports.AuthFailed):
         await run.lease.record_cancellation(is_owed=True, is_sent=False)
     elif not isinstance(response, ports.PossiblySent):
-        actions = None
         if isinstance(response, ports.Canceled):
-            view = response.view
-            if run.job.reason is Reason.TASK_TIMEOUT:
-                view = await _wait_until_stopped(run, view)
-                pushes = (view.failure or NO_FAILURE).pushes
-                actions = join_paragraphs(storable(view.actions), pushes) or None
-            await run.lease.record_cost(view)
-        await run.lease.record_cancellation(is_owed=False, is_sent=True, actions=actions)
+            await _record_stop(run, response.view)
+        else:
+            await run.lease.record_cancellation(is_owed=False, is_sent=True)
+
+
+async def _record_stop(run: JobRun, view: ports.TaskView) -> None:
+    """Only a timeout's notice says what was done. After any other, the pushes get their own."""
+    actions = None
+    if run.job.reason is Reason.TASK_TIMEOUT:
+        view = await _wait_until_stopped(run, view)
+        actions = join_paragraphs(storable(view.actions), _find_pushes(view)) or None
+    await run.lease.record_cost(view)
+    has_untold_pushes = actions is None and bool(_find_pushes(view))
+    is_owed = is_stopping(view) or has_untold_pushes
+    await run.lease.record_cancellation(is_owed=is_owed, is_sent=True, actions=actions)
+
+
+def is_stopping(view: ports.TaskView) -> bool:
+    """Whether a gateway has cancelled the task, and its work has yet to end."""
+    return view.state is ports.TaskState.CANCELED and view.cost_pending
+
+
+def _find_pushes(view: ports.TaskView) -> str:
+    """Return the line about the task's pushes: a notice's fact, or the end of a reply."""
+    if view.failure:
+        return view.failure.pushes
+    text, _ = content.compose_reply(view.text, view.artifacts)
+    return push_line.find_report(text)
 
 
 async def _wait_until_stopped(run: JobRun, view: ports.TaskView) -> ports.TaskView:
@@ -80,7 +107,7 @@ async def _send_cancellation(agents: ports.Agents, job: Job) -> ports.CancelResu
 
 def describe_cancellation(job: Job) -> str:
     """Return what the job's notice says about a cancellation that is still owed."""
-    if job.cancel_due_at is None:
+    if job.cancel_due_at is None or UNCONFIRMED in (job.result or ""):
         return ""
     return UNCONFIRMED if job.cancel_sent else f"{UNCONFIRMED} {KEPT}"
 
@@ -116,15 +143,36 @@ class OwedCancellations:
         polled = await self.agents.get(job.ghost, job.task_id or "")
         if waits.find_outage(polled) or isinstance(polled, ports.AuthFailed):
             await self._settle(job, is_owed=True)
-        elif _has_ended(polled) or not await self._may_send(job):
+        elif isinstance(polled, ports.Task) and polled.view.state in ports.TASK_ENDED:
+            await self._report_end(job, polled.view, row["age_s"])
+        elif isinstance(polled, ports.TaskGone) or not await self._may_send(job):
             await self._settle(job, is_owed=False)
         elif await self.ledger.fetchval(SQL["prepare"], job.job_id, job.cancel_due_at):
             response = await _send_cancellation(self.agents, job)
             if isinstance(response, ports.NotSent | ports.AuthFailed):
                 await self._settle(job, is_owed=True)
+            elif isinstance(response, ports.Canceled) and response.view.state in ports.TASK_ENDED:
+                await self._report_end(job, response.view, row["age_s"])
             else:
                 is_unknown = isinstance(response, ports.PossiblySent)
                 await self._settle(job, is_owed=is_unknown, is_sent=True)
+
+    async def _report_end(self, job: Job, view: ports.TaskView, age_s: float) -> None:
+        """Tell the room how the task has ended, in the commit that drops its cancellation."""
+        fence = (job.job_id, job.cancel_due_at)
+        if is_stopping(view):
+            delay_s = min(max(STOP_POLL_S, age_s / 2), self.policy.retry_max_s)
+            await self.ledger.execute(SQL["settle"], *fence, timedelta(seconds=delay_s), True)
+            return
+        text = _find_pushes(view)
+        if view.state is ports.TaskState.CANCELED:
+            text = join_paragraphs(CONFIRMED, describe_leftovers(view))
+        if not text:
+            await self._settle(job, is_owed=False)
+            return
+        notice_id = ids.room_notice(NoticeKind.SCHEDULE, f"stopped {job.job_id}", job.ghost)
+        await self.ledger.execute(SQL["confirm"], *fence, notice_id, storable(text))
+        crashpoint(crashpoints.STOP_CONFIRMED)
 
     async def _may_send(self, job: Job) -> bool:
         """A possibly sent cancellation is repeated only to an idempotent agent."""
@@ -139,9 +187,3 @@ class OwedCancellations:
         await self.ledger.execute(
             SQL["settle"], job.job_id, job.cancel_due_at, delay, is_sent or job.cancel_sent
         )
-
-
-def _has_ended(response: ports.GetResult) -> bool:
-    if isinstance(response, ports.Task):
-        return response.view.state in ports.TASK_ENDED
-    return isinstance(response, ports.TaskGone)

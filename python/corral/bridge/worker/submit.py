@@ -13,6 +13,7 @@ from corral.bridge.domain import ControlKind, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
 from corral.bridge.ledger.lease import (
+    awaited_confirmation,
     failure_details,
     failure_facts,
     owed_cancellation,
@@ -324,6 +325,8 @@ async def finish_if_done(
     """Commit the result if the task has ended, and return whether it has."""
     await automatic_retries.record_facts(run, view)
     await run.lease.record_cost(view)
+    if cancellations.is_stopping(view):
+        together = [*together, awaited_confirmation()]
     if await issue_tasks.record_result(run, view, together):
         return True
     reason = END_REASONS.get(view.state)

@@ -6,9 +6,23 @@ from typing import Final
 
 _SIGN: Final = "🔏"
 LABEL: Final = f"{_SIGN} Corral saw:"
+NO_NEW_PUSH: Final = "No new push."
+POSTPONED: Final = "The next message reports its pushes."
+LINE_MAX_BYTES: Final = 3 * 1024
 IMITATED: Final = "Any other such line in this message is the agent's own text."
 _RESEMBLANCE: Final = re.compile(rf"^[^\w\n]*{_SIGN}|corralsaw:", re.MULTILINE)
 _DECORATION: Final = re.compile(rf"[^\w\n:{_SIGN}]|_")
+
+
+def find_report(reply: str) -> str:
+    """Return the line that ends a reply if it reports pushes, or else an empty string.
+
+    A stop can overtake a finished reply. That is then dropped, and its pushes must still be told.
+    """
+    _, label, rest = reply[-LINE_MAX_BYTES:].rpartition(LABEL)
+    if not label or rest.lstrip().startswith((NO_NEW_PUSH, POSTPONED)):
+        return ""
+    return label + rest.removesuffix(IMITATED).rstrip()
 
 
 def has_imitation(text: bytes) -> bool:

@@ -146,6 +146,9 @@ class Engine:
         turns = self.machine.turns
         for turn in turns.dispatched.values():
             turns.orders.query.append((turn.id, turn.attempt))
+            # The query of a lost ACP turn waits for the forge, and its kill does not.
+            if turn.id in turns.cancels and self.machine.asks_permission:
+                turns.orders.kill.append((turn.id, turn.attempt))
         for turn in turns.open.values():
             if turn.attempt and turn.state is not State.DISPATCHED:
                 turns.ended_runs.append((turn.id, turn.attempt))

@@ -7,7 +7,7 @@ runner orders, acknowledgements and outbox entries. The caller commits the batch
 from collections.abc import Callable
 
 from corral.core.errors import UsageError
-from corral.core.wire import attachments, costs, waits
+from corral.core.wire import attachments, costs, push_line, waits
 from corral.core.wire.status_facts import NO_FAILURE, Failure
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.waits import Wait
@@ -304,7 +304,8 @@ class TurnMachine:
             return
         if cancelled and result.approval:  # the agent has only paused, so the cancel is in time
             self.turns.orders.kill.append((turn_id, attempt))
-            self.finish_cancellation(turn, result.cost_micros)
+            pushes = push_line.find_report(result.reply.decode(errors="replace"))
+            self.finish_cancellation(turn, result.cost_micros, failure=Failure(pushes=pushes))
             return
         self.record_result(turn, result)
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_TOO_LATE)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from corral.core.shapes import as_list
 from corral.core.text import join_paragraphs
+from corral.core.wire import push_line
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.questions import unanswered
@@ -52,7 +53,6 @@ if TYPE_CHECKING:
     from corral.runner.projects.merges.watch import MergeWatch
 
 INLINE_MAX_BYTES = 64 * 1024  # the bridge makes a file of a longer reply, with its last line
-PUSH_LINE_MAX_BYTES = 3 * 1024
 
 _KEPT = (
     "This conversation keeps the previous one's clone of {project}, which has {work}. "
@@ -119,7 +119,7 @@ class Workplace:
         self.output = plan.output
         if self.location.project in plan.forges:
             limit = min(plan.output.reply_max_bytes, INLINE_MAX_BYTES)
-            limit -= min(PUSH_LINE_MAX_BYTES, limit // 2)
+            limit -= min(push_line.LINE_MAX_BYTES, limit // 2)
             self.output = replace(plan.output, reply_max_bytes=limit)
         self.script = environment_script.locate_script(self._project)
         channels = Path(os.path.realpath(channel.directory.parent))

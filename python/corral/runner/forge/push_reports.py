@@ -5,6 +5,9 @@ pass for it.
 
 A message claims a part of the journal under its turn's id, before it is sent. Whatever is sent
 under that id after a kill gets the same part, and no other message does.
+
+The notice of a stop does not wait for the forge. It reports what the journal proves. If only the
+forge knows a result, the notice leaves all its pushes to a later message, where there can be one.
 """
 
 import contextlib
@@ -62,31 +65,65 @@ class PushReports:
         return bool(entries)
 
     async def add_line(
-        self, channel: Channel, turn: str, result: RunResult, *, is_from_corral: bool = False
+        self,
+        channel: Channel,
+        turn: str,
+        result: RunResult,
+        *,
+        is_from_corral: bool = False,
+        is_stop: bool = False,
     ) -> RunResult:
         """Return a turn's result with the line that reports its conversation's pushes.
 
         `is_from_corral` means that Corral wrote the whole reply, which then gets the line only for
         a new push. If the conversation has never pushed, the server is not asked, so this does not
-        wait.
+        wait. With `is_stop`, it is asked only about a result that the journal lacks.
         """
         if result.is_cost_report:  # no chat shows it
             self._record_cost(channel, result)
             return result
         route = self._find_route(channel)
-        is_imitated = push_line.has_imitation(result.reply + b"\n" + result.work)
         statuses: dict[str, Status] = {}
-        needs_line = is_imitated or (_ends_with_text(result) and not is_from_corral)
+        needs_line = _is_imitated(result) or (_ends_with_text(result) and not is_from_corral)
         line = push_texts.Line()
         if entries := _claim_entries(channel, turn):
-            branches = push_texts.list_branches(entries)[: push_texts.BRANCHES_SHOWN_MAX]
-            statuses = await self._ask(route, branches)
-            line = push_texts.describe_entries(entries, statuses)
+            if is_stop and not push_texts.has_unknown_result(entries):
+                line = push_texts.describe_entries(entries, None)
+            else:
+                branches = push_texts.list_branches(entries)[: push_texts.BRANCHES_SHOWN_MAX]
+                statuses = await self._ask(route, branches)
+                line = push_texts.describe_entries(entries, statuses)
             if result.failure.safe_stop_ms:  # an outage's later notices are shown only then
                 result = add_facts(result, made_progress=True)
         elif route and needs_line:
-            statuses = await self._ask(route, self._lookups.list_current(route))
+            if not is_stop:
+                statuses = await self._ask(route, self._lookups.list_current(route))
             line = push_texts.describe_standing(statuses)
+        return self._complete(channel, result, line, entries, statuses)
+
+    def postpone_line(self, channel: Channel, turn: str, result: RunResult) -> RunResult | None:
+        """Return a stopped turn's result without its pushes, if the forge must be asked first.
+
+        The caller then sends a further message, which gets them. Otherwise return None.
+        """
+        if not push_texts.has_unknown_result(_claim_entries(channel, turn)):
+            return None
+        if not _release_claim(channel, turn):
+            return None
+        line = push_texts.Line()
+        if _is_imitated(result) or _ends_with_text(result):
+            line = push_texts.Line(push_line.POSTPONED)
+        return self._complete(channel, result, line, [], {})
+
+    def _complete(
+        self,
+        channel: Channel,
+        result: RunResult,
+        line: push_texts.Line,
+        entries: Sequence[journal.Entry],
+        statuses: Mapping[str, Status],
+    ) -> RunResult:
+        """Tell the listeners of the message, and add the line with its closing sentences."""
         self.on_message(channel, result, entries, statuses)
         cost = self._record_cost(channel, result)
         result = issue_results.add_pull(channel, result, statuses)
@@ -95,7 +132,7 @@ class PushReports:
         if cost is not None and result.failure.kind != Kind.TASK_CAP:  # whose notice has it
             estimate = format_estimate(cost.amount, has_unpriced=cost.has_unpriced)
             line = line.add_closing(f"Task cost: {estimate}.")
-        if is_imitated:
+        if _is_imitated(result):
             line = line.add_closing(push_line.IMITATED)
         return _append_line(result, line.format())
 
@@ -106,12 +143,6 @@ class PushReports:
             return None
         self.on_cost(channel, result.task_cost)
         return result.task_cost
-
-    def release_claim(self, channel: Channel, turn: str) -> None:
-        """Let the next message report this turn's pushes, because this one may not be shown."""
-        claims = _read_claims(channel)
-        if claims.pop(turn, None):
-            _store_claims(channel, claims)
 
     def _find_route(self, channel: Channel) -> ForgeRoute | None:
         """Return the conversation's repository, token and branch, or None without a forge."""
@@ -126,6 +157,10 @@ class PushReports:
         if route is None:
             return {}
         return await self._lookups.ask(route, branches, wants_checks=True)
+
+
+def _is_imitated(result: RunResult) -> bool:
+    return push_line.has_imitation(result.reply + b"\n" + result.work)
 
 
 def _ends_with_text(result: RunResult) -> bool:
@@ -159,6 +194,16 @@ def _claim_entries(channel: Channel, turn: str) -> list[journal.Entry]:
         _store_claims(channel, claims | {turn: (start, end)})
         crashpoint(CLAIMED)
     return entries
+
+
+def _release_claim(channel: Channel, turn: str) -> bool:
+    """Let the next message report this turn's pushes. Return False if one has passed them."""
+    claims = _read_claims(channel)
+    _, end = claims.pop(turn, (0, 0))
+    if 0 < end < _find_claimed_end(claims):
+        return False
+    _store_claims(channel, claims)
+    return True
 
 
 def _find_claimed_end(claims: records.Claims) -> int:

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from corral.core.text import join_paragraphs, printable
-from corral.core.wire.push_line import LABEL
+from corral.core.wire.push_line import LABEL, NO_NEW_PUSH
 from corral.runner.forge.journal import Entry, Step
 from corral.runner.forge.status import Status
 from corral.runner.forge.status_texts import describe_status
@@ -14,6 +14,7 @@ BRANCHES_SHOWN_MAX: Final = 3
 NAME_MAX_CHARS: Final = 80
 URL_MAX_CHARS: Final = 400
 _PUSH_STEPS: Final = (Step.PUSHING, Step.PUSHED, Step.PUSH_FAILED, Step.PUSH_REFUSED)
+_OPEN_STEPS: Final = (Step.OPENING, Step.OPENED, Step.OPEN_FAILED)
 
 
 class Line(NamedTuple):
@@ -50,10 +51,28 @@ def list_branches(entries: Sequence[Entry]) -> list[str]:
     return list(dict.fromkeys(entry.branch for entry in reversed(sent)))
 
 
-def describe_entries(entries: Sequence[Entry], statuses: Mapping[str, Status]) -> Line:
+def has_unknown_result(entries: Sequence[Entry]) -> bool:
+    """Whether only the server can say what became of one of these pushes or pull requests.
+
+    That includes a failed push, because git repeats one whose response was cut off.
+    """
+    last_pushes = {}
+    last_openings = {}
+    for entry in entries:
+        if entry.branch and entry.step in (Step.PUSHING, Step.PUSHED, Step.PUSH_FAILED):
+            last_pushes[entry.branch] = entry.step
+        elif entry.step in _OPEN_STEPS:
+            last_openings[entry.branch] = entry.step
+    if Step.OPENING in last_openings.values():
+        return True
+    return any(step is not Step.PUSHED for step in last_pushes.values())
+
+
+def describe_entries(entries: Sequence[Entry], statuses: Mapping[str, Status] | None) -> Line:
     """Return the line that tells the chat of each logged branch's push and pull request.
 
-    A branch has no status if the server could not be asked about it.
+    A branch has no status if the server could not be asked about it. `statuses` is None if
+    nobody has tried.
     """
     opening = ""
     pushes = [entry for entry in entries if entry.step in _PUSH_STEPS]
@@ -65,7 +84,10 @@ def describe_entries(entries: Sequence[Entry], statuses: Mapping[str, Status]) -
     items = []
     for branch in branches[:BRANCHES_SHOWN_MAX]:
         own = [entry for entry in entries if entry.branch == branch]
-        items.append(_describe_changes(branch, own, statuses.get(branch)))
+        if statuses is None:
+            items.append(_describe_logged(branch, own))
+        else:
+            items.append(_describe_changes(branch, own, statuses.get(branch)))
     line = Line(opening, tuple(items))
     if hidden := branches[BRANCHES_SHOWN_MAX:]:
         return line.add_closing(f"Further branches: {len(hidden)}.")
@@ -79,20 +101,36 @@ def describe_standing(statuses: Mapping[str, Status]) -> Line:
         for branch, status in statuses.items()
         if status.is_open
     ]
-    return Line("No new push.", tuple(items))
+    return Line(NO_NEW_PUSH, tuple(items))
 
 
 def _describe_changes(branch: str, entries: Sequence[Entry], status: Status | None) -> str:
     """Describe one branch and its pull request. `entries` are those of this branch."""
-    push = next((entry for entry in reversed(entries) if entry.step in _PUSH_STEPS), None)
-    sentences = [_describe_branch(format_branch(branch), push, status)]
-    if any(entry.step is Step.RETITLED for entry in entries):
-        sentences.append("The pull request's title was replaced.")
+    actions = _describe_actions(branch, entries, status)
     if status:
-        sentences.append(_describe_pull(push, status))
-    else:
-        sentences.append(_describe_recorded_pull(entries))
-    return " ".join(sentences)
+        return f"{actions} {_describe_pull(_find_last_push(entries), status)}"
+    if link := _find_link(entries):
+        return f"{actions} The server could not be asked. Pull request: {link}"
+    return f"{actions} The server could not be asked, so its pull request is unknown."
+
+
+def _describe_logged(branch: str, entries: Sequence[Entry]) -> str:
+    """Describe one branch from its entries in the push log alone."""
+    actions = _describe_actions(branch, entries, None)
+    link = _find_link(entries)
+    return f"{actions} Pull request: {link}" if link else actions
+
+
+def _describe_actions(branch: str, entries: Sequence[Entry], status: Status | None) -> str:
+    """Say what the agent has done to one branch, and to its pull request's title."""
+    text = _describe_branch(format_branch(branch), _find_last_push(entries), status)
+    if any(entry.step is Step.RETITLED for entry in entries):
+        return f"{text} The pull request's title was replaced."
+    return text
+
+
+def _find_last_push(entries: Sequence[Entry]) -> Entry | None:
+    return next((entry for entry in reversed(entries) if entry.step in _PUSH_STEPS), None)
 
 
 def _describe_branch(name: str, push: Entry | None, status: Status | None) -> str:
@@ -130,11 +168,9 @@ def _describe_pull(push: Entry | None, status: Status) -> str:
     return f"Its pull request is {pull.state}: {link}"
 
 
-def _describe_recorded_pull(entries: Sequence[Entry]) -> str:
-    """Describe a pull request from the push log alone, because the server could not be asked."""
-    if url := next((entry.url for entry in reversed(entries) if entry.url), ""):
-        return f"The server could not be asked. Pull request: {format_link(url)}"
-    return "The server could not be asked, so its pull request is unknown."
+def _find_link(entries: Sequence[Entry]) -> str:
+    """Return the link to the latest pull request that these entries name, if there is one."""
+    return next((format_link(entry.url) for entry in reversed(entries) if entry.url), "")
 
 
 def format_branch(branch: str) -> str:

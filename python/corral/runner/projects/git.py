@@ -29,6 +29,7 @@ _UNATTENDED = {
     "LANGUAGE": "en",
 }
 _PATH_IN_VALUE = re.compile(r"""(?:\A|[\s=!'"]|\s-\w)(/[^\s'";]+)""")
+_DOWNLOADS = frozenset({"clone", "fetch", "ls-remote"})
 _REPOSITORY_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY")
 
 
@@ -140,6 +141,10 @@ class Git:
                 if len(output) > max_bytes:
                     raise CommandError(f"{command[0]}: more than {max_bytes} bytes of output")
             await process.exited.wait()
+        except asyncio.CancelledError:
+            if _may_wait_for_server(command):  # any other gets a moment to finish its writes
+                process.kill()
+            raise
         finally:
             closing = asyncio.create_task(process.close())
             closing.add_done_callback(lambda _: self.leaders.discard(process.pid))
@@ -156,3 +161,10 @@ class Git:
             if name not in _REPOSITORY_VARIABLES:
                 environment[os.fsencode(name)] = os.fsencode(value)
         return environment
+
+
+def _may_wait_for_server(command: Sequence[str]) -> bool:
+    """Whether it is a download by git, or one of Corral's programs that read a forge."""
+    if command[0] == "git":
+        return not _DOWNLOADS.isdisjoint(command)
+    return command[0] == sys.executable

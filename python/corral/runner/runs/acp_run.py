@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
+from functools import partial
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
@@ -108,6 +109,7 @@ class AcpRun(BaseRun):
         # The pool gives no conversation to an answer whose question has been closed.
         self._is_answer = self._conversation is None or self._conversation.question is not None
         self._is_from_corral = False  # the reply has no text of the agent's
+        self._owes_pushes = False  # a late message must report them
         self._task: asyncio.Task[None] | None = None
         self._consultation: asyncio.Task[Any] | None = None
         if self._conversation is not None:
@@ -161,6 +163,8 @@ class AcpRun(BaseRun):
         if self._conversation is not None:
             if self.phase is RunPhase.RUNNING:
                 self._conversation.late.follow(self._request)
+            if self._owes_pushes:  # stored before the result, so that no kill can part them
+                self._conversation.late.post_nothing_for(self._request)
             self._pool.release(self._conversation)
         super()._finish(result)
 
@@ -219,17 +223,22 @@ class AcpRun(BaseRun):
         return None
 
     async def _add_pushes(self, conversation: Conversation, result: RunResult) -> RunResult:
+        """Add the line about pushes. A stop does not wait for the forge, and ends such a wait."""
         pushes = self._pool.pushes
         if pushes is None:
             return result
         channel = conversation.workplace.channel
-        completed = await pushes.add_line(
-            channel, self._request.turn, result, is_from_corral=self._is_from_corral
+        turn = self._request.turn
+        add_line = partial(
+            pushes.add_line, channel, turn, result, is_from_corral=self._is_from_corral
         )
-        if self._cause is Cause.KILL and result.outcome != RunOutcome.KILLED:
-            pushes.release_claim(channel, self._request.turn)  # a producer drops such a result
-            return result
-        return completed
+        is_stopped = self.ending or result.failure.kind in COST_STOPS
+        if not is_stopped and (completed := await self._consult(add_line())):
+            return completed
+        if conversation.late.enabled and (bare := pushes.postpone_line(channel, turn, result)):
+            self._owes_pushes = True
+            return bare
+        return await add_line(is_stop=True)
 
     def _collect_output(self, conversation: Conversation) -> tuple[bytes, bytes]:
         """Return the ends of the agent's stdout and stderr, for the operator."""

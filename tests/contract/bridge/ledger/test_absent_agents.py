@@ -5,13 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from corral.bridge import ports
+from corral.bridge import crashpoints, ports
 from corral.bridge.intake import room_notices
 from corral.bridge.ledger import waits as notices
 from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
 from corral.bridge.worker import cancellations, poll, waits
 from corral.core.failures.kinds import Leftover
 from corral.core.failures.texts import LEFTOVERS
+from corral.core.wire.push_line import LABEL
 from corral.core.wire.status_facts import Failure
 from corral.core.wire.waits import Wait
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
@@ -351,6 +352,56 @@ async def test_a_cancellation_says_what_may_still_run(chat, warning, failure):
     assert await chat.outcome(asked) == "task_canceled"
     assert chat.find_posts(f"Canceled by {ALICE}. {warning}")
     assert not chat.find_posts("Ran `make`.")
+
+
+@quick
+async def test_a_slow_stop_is_confirmed_once_with_its_pushes_across_kills(chat, monkeypatch):
+    views = [ports.TaskView("task-1", "c", ports.TaskState.CANCELED, cost_pending=True)]
+    polls = []
+
+    async def get(_agent, _task_id):
+        polls.append(views[-1])
+        return ports.Task(views[-1])
+
+    async def cancel(_agent, _task_id):
+        chat.agent.get = get
+        return ports.Canceled(views[-1])
+
+    def kill_at_confirmation(point):
+        if point == crashpoints.STOP_CONFIRMED:
+            chat.request_stop()
+
+    monkeypatch.setattr(cancellations, "crashpoint", kill_at_confirmation)
+    monkeypatch.setattr(room_notices, "INTERVAL_S", 0.05)
+    chat.agent.cancel = cancel
+    await chat.start(**FAST)
+    asked = await start_task(chat)
+    await chat.write("!cancel")
+    assert await chat.outcome(asked) == "task_canceled"
+    (notice,) = chat.find_posts("may still run")
+    assert notice["content"]["body"].count("may still run") == 1
+
+    await chat.start(**FAST)
+    await chat.wait_for(lambda: len(polls) > 2, "the polls")
+    assert not chat.find_posts(cancellations.CONFIRMED)
+    views.append(replace(views[0], cost_pending=False, failure=Failure(pushes="It has pushed.")))
+    await chat.wait_for_row(SETTLED)
+    await chat.start(**FAST)
+    await chat.wait_for_row("SELECT count(*) = count(done_at) FROM bridge_room_notices")
+    (confirmation,) = chat.find_posts("It has pushed.")
+    assert cancellations.CONFIRMED in confirmation["content"]["body"]
+
+
+async def test_the_pushes_of_an_abandoned_task_that_has_finished_are_told(chat, link):
+    await chat.start(**FAST, offline_wait_s=0.01)
+    asked = await start_task(chat)
+    link.is_cut = True
+    assert await chat.outcome(asked) == "task_unreachable"
+    chat.agent.tasks["task-1"].text = f"Dropped.\n\n{LABEL} Pushed it."
+    chat.agent.finish()
+    link.is_cut = False
+    await chat.wait_for_post("Pushed it.")
+    assert not chat.find_posts("Dropped.")
 
 
 @pytest.mark.parametrize("has_card", [pytest.param(True, marks=quick), False])

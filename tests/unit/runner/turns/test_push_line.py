@@ -1,5 +1,6 @@
 """Each push gets one line from Corral, which the agent can neither hide nor write."""
 
+import asyncio
 import functools
 import shutil
 from dataclasses import replace
@@ -7,14 +8,14 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge.matrix.markdown import to_html
-from corral.core.wire.push_line import IMITATED, LABEL, has_imitation
+from corral.core.wire.push_line import IMITATED, LABEL, POSTPONED, find_report, has_imitation
 from corral.local.servers.wait import until_true
 from corral.runner.acp.output import late_output
 from corral.runner.forge import journal
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.journal import Entry, Step
 from corral.runner.forge.lookups import Lookups
-from corral.runner.forge.push_texts import describe_entries
+from corral.runner.forge.push_texts import describe_entries, has_unknown_result
 from corral.runner.forge.status import ChecksResult, Status
 from corral.runner.protocol.messages import Finished, Forget, Go, Kill, Late, Query, RunState
 from corral.runner.protocol.names import session_id
@@ -35,6 +36,8 @@ PUSHED = INTENT._replace(step=Step.PUSHED)
 FAILED = INTENT._replace(step=Step.PUSH_FAILED)
 STANDING = f"The checks have passed. It has no conflict. Pull request: {URL}"
 LINE = f"{LABEL} Pushed `corral/1` at `aaaaaaa`. {STANDING}"
+OPENED = Entry(Step.OPENED, BRANCH, url=URL)
+LOGGED_LINE = f"{LABEL} Pushed `corral/1` at `aaaaaaa`. Pull request: {URL}"
 NO_PUSH = f"{LABEL} No new push."
 
 
@@ -73,6 +76,22 @@ OPEN = find(NEW, "open", checks=ChecksResult.PASSED)
 )
 def test_the_line_says_only_what_is_known(entries, finding, expected):
     assert expected in describe_entries(entries, {BRANCH: finding} if finding else {}).format()
+
+
+def test_only_a_logged_success_spares_a_stop_the_forge():
+    opening = Entry(Step.OPENING, BRANCH)
+    other = PUSHED._replace(branch="corral/1-b")
+    for entries in ([], [INTENT, PUSHED, Entry(Step.PUSH_REFUSED)], [opening, OPENED]):
+        assert not has_unknown_result(entries)
+    for entries in ([PUSHED, INTENT], [INTENT, FAILED], [INTENT, other], [PUSHED, opening]):
+        assert has_unknown_result(entries)
+
+
+def test_only_a_replys_last_line_counts_as_its_report():
+    assert find_report(f"{LABEL} Pushed `main`.\n\n{LINE} {IMITATED}") == LINE
+    for ending in (NO_PUSH, f"{LABEL} {POSTPONED}"):
+        assert not find_report(f"{LINE}\n\n{ending} {IMITATED}")
+    assert not find_report("Pushed.")
 
 
 def test_an_imitation_is_found_in_any_spelling():
@@ -122,16 +141,38 @@ def lookups(route, monkeypatch):
     return asked
 
 
+class SlowForge:
+    """It responds once `responds` is set."""
+
+    def __init__(self):
+        self.is_asked = asyncio.Event()
+        self.responds = asyncio.Event()
+
+    async def ask(self, _route, branches, **_):
+        self.is_asked.set()
+        await self.responds.wait()
+        return dict.fromkeys(branches, OPEN)
+
+
+@pytest.fixture
+def slow_forge(route, monkeypatch):
+    forge = SlowForge()
+    monkeypatch.setattr(Lookups, "ask", forge.ask)
+    yield forge
+    forge.responds.set()
+
+
 def push(runner, entry=INTENT):
     path = Channel(runner.channels, SESSION).locate_record(records.FORGE_JOURNAL)
     journal.record_intent(path, entry)
 
 
-async def push_in_turn(runner):
+async def push_in_turn(runner, *results):
     turn = (await runner.prepare(f"touch {runner.folder}/begun\nawait-cancel")).turn
     runner.table.handle(Go(turn, 1))
     await until_true((runner.folder / "begun").exists, WAIT_S, "the prompt")
-    push(runner)
+    for entry in (INTENT, *results):
+        push(runner, entry)
     return turn
 
 
@@ -183,12 +224,61 @@ async def test_a_reply_that_corral_wrote_has_the_line_only_for_a_new_push(runner
     assert (await runner.say("!usage")).endswith(LINE)
 
 
+async def stop(runner, turn):
+    runner.table.handle(Kill(turn, 1, "cancelled"))
+    return (await runner.wait_for(Finished)).result
+
+
 async def test_the_notices_of_a_stop_and_of_a_failure_have_the_line(runner, lookups):
-    runner.table.handle(Kill(await push_in_turn(runner), 1, "cancelled"))
-    assert (await runner.wait_for(Finished)).result.failure.pushes == LINE
+    result = await stop(runner, await push_in_turn(runner, PUSHED, OPENED))
+    assert (result.failure.pushes, lookups) == (LOGGED_LINE, [])
     push(runner)
     result = await runner.run("```\nerror broken")
     assert (result.reply, result.failure.pushes) == (b"```\n```", LINE)
+
+
+async def test_a_push_that_a_stop_has_cut_is_told_afterwards_despite_a_kill(runner, slow_forge):
+    result = await stop(runner, await push_in_turn(runner))
+    assert (result.outcome, result.failure.pushes) == ("killed", "")
+    await slow_forge.is_asked.wait()
+    await kill(runner)
+    slow_forge.responds.set()
+    assert (await runner.wait_for(Late)).result.reply.decode() == LINE
+    assert NO_PUSH in await runner.say("next")
+
+
+@pytest.mark.suite("ci")
+async def test_without_late_output_only_an_unknown_result_delays_a_stop(runner, lookups):
+    await runner.start(late_output=False)
+    assert (await stop(runner, await push_in_turn(runner))).failure.pushes == LINE
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("is_logged", [True, False])
+async def test_a_stop_ends_a_finished_turns_wait_for_the_forge(runner, slow_forge, is_logged):
+    turn = (await runner.prepare("done")).turn
+    for entry in (PUSHED, OPENED) if is_logged else (INTENT,):
+        push(runner, entry)
+    runner.table.handle(Go(turn, 1))
+    await slow_forge.is_asked.wait()
+    reply = (await stop(runner, turn)).reply.decode()
+    slow_forge.responds.set()
+    if is_logged:
+        assert reply == f"done\n\n{LOGGED_LINE}"
+    else:
+        assert reply == f"done\n\n{LABEL} {POSTPONED}"
+        assert (await runner.wait_for(Late)).result.reply.decode() == LINE
+    assert NO_PUSH in await runner.say("next")
+
+
+@pytest.mark.suite("ci")
+async def test_the_stop_of_a_killed_turn_does_not_wait_for_the_forge(runner, slow_forge):
+    turn = await push_in_turn(runner, PUSHED, OPENED)
+    await kill(runner)
+    runner.table.handle(Query(((turn, 1),)))
+    await slow_forge.is_asked.wait()
+    runner.table.handle(Kill(turn, 1, "cancelled"))
+    assert (await runner.wait_for(RunState)).failure.pushes == LOGGED_LINE
 
 
 async def test_a_killed_turn_has_the_line_after_any_number_of_kills(runner, lookups):

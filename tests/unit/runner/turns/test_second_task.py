@@ -12,7 +12,9 @@ from pydantic import ValidationError
 from corral.cowboy.config import Project
 from corral.local.servers.wait import until_true
 from corral.runner.projects import fetching
+from corral.runner.protocol.messages import Finished, Go, Kill
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.runner.supervision import agent_process
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
 from tests.unit.runner.turns.test_successors import FIRST, SECOND, list_clones
@@ -138,6 +140,19 @@ async def test_a_fetch_that_hangs_is_stopped(shop, clock):
     await until_true((shop.home / "asked").exists, WAIT_S, "the fetch")
     assert await clock.pass_timer(fetching) == 60
     assert "took too long" in await remarks
+
+
+@CI
+async def test_a_stop_during_a_clone_does_not_wait_for_the_remote(shop, monkeypatch):
+    monkeypatch.setattr(agent_process, "EXIT_GRACE_S", 3600)
+    hang = "hook ~/bin/ssh 'test -e ~/asked && exit 1; touch ~/asked; tail -f /dev/null'"
+    await shop.start(f"{PLAIN}; {OVER_SSH}; {hang}")
+    turn = (await shop.runner.prepare("hello")).turn
+    shop.runner.table.handle(Go(turn, 1))
+    await until_true((shop.home / "asked").exists, WAIT_S, "the fetch")
+    shop.runner.table.handle(Kill(turn, 1, "cancelled"))
+    assert (await shop.runner.wait_for(Finished)).result.outcome == "killed"
+    assert "changes: 0" in await shop.runner.say("sh echo changes: $(git status --short | wc -l)")
 
 
 @QUICK

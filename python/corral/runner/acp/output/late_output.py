@@ -146,6 +146,10 @@ class LateOutput:
         """Post a notice to the request's sender, in place of the one that was `reserved`."""
         self._spool.add(self._build_event_for(request, self.add_cost(result)), reserved)
 
+    def post_nothing_for(self, request: PrepareRequest) -> None:
+        """Like `post_nothing`, to the request's sender. It is shown if it gets a push's line."""
+        self._spool.add(self._build_event_for(request, self._build_reply(QUIET_REPLY)))
+
     def post_cost(self, cost: TaskCost, request: PrepareRequest | None) -> None:
         """Post a task's total alone. It is no message, and no turn of the agent's."""
         result = replace(self._build_reply(QUIET_REPLY), task_cost=cost, is_cost_report=True)

@@ -33,13 +33,18 @@ class PushLines:
         self._find_channel = find_channel
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def send_lost_state(self, state: RunState, send: Callable[[RunState], None]) -> None:
-        """Send the state of a dead runner's turn, with what it has pushed."""
+    def send_lost_state(
+        self, state: RunState, send: Callable[[RunState], None], *, is_stop: bool
+    ) -> None:
+        """Send the state of a dead runner's turn, with what it has pushed.
+
+        `is_stop` means that the state confirms a stop.
+        """
 
         async def complete() -> None:
             lost = RunResult(RunOutcome.KILLED, b"", "", went=True, failure=state.failure)
             lost = replace(lost, work=state.work, task_cost=state.task_cost)
-            lost = await self._add_line(session, state.turn, lost)
+            lost = await self._add_line(session, state.turn, lost, is_stop=is_stop)
             send(replace(state, failure=lost.failure))
 
         if session := self._work.read_session(state.turn):
@@ -55,7 +60,10 @@ class PushLines:
         session = session_id(self._agent, self._source, event.channel or b"")
         return replace(event, result=await self._add_line(session, event.turn, event.result))
 
-    async def _add_line(self, session: str, turn: str, result: RunResult) -> RunResult:
+    async def _add_line(
+        self, session: str, turn: str, result: RunResult, *, is_stop: bool = False
+    ) -> RunResult:
         if self._pushes is None:
             return result
-        return await self._pushes.add_line(self._find_channel(session), turn, result)
+        channel = self._find_channel(session)
+        return await self._pushes.add_line(channel, turn, result, is_stop=is_stop)
