@@ -67,5 +67,5 @@ in
   };
   boot.loader.grub.device = lib.mkDefault "/dev/vda";
   documentation.nixos.enable = lib.mkDefault false;
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

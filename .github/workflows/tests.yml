@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.13", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -43,16 +43,3 @@ jobs:
         with:
           enable_kvm: true
       - run: nix build -L .#checks.x86_64-linux.vm-chain_kills
-
-  nixos-next:
-    name: The same on NixOS 26.11
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v5
-      - uses: cachix/install-nix-action@v31
-        with:
-          enable_kvm: true
-      - run: >-
-          nix build -L .#checks.x86_64-linux.vm-chain_kills
-          --override-input nixpkgs github:NixOS/nixpkgs/nixos-26.11

@@ -5,7 +5,6 @@
   callPackage,
   python3Packages,
   python314Packages ? null,
-  python313Packages ? null,
 }:
 let
   # Stated once, where the program itself reads it.
@@ -15,15 +14,17 @@ let
 
   librariesOf = packages: callPackage ../python/libraries.nix { inherit packages; };
 
-  # The default Python, unless a compiled library has no wheel for it.
+  # The default Python, unless it is too new for Corral or for a compiled library's wheels.
   packages =
-    lib.findFirst (set: set != null && (librariesOf set).areAvailable)
-      (throw "corral: no Python of this nixpkgs has a wheel in services/python/wheels.nix")
-      [
-        python3Packages
-        python314Packages
-        python313Packages
-      ];
+    if lib.versionOlder lib.trivial.release "26.11" then
+      throw "corral: needs nixpkgs 26.11 or later, not ${lib.trivial.release}; change nixpkgs.url"
+    else
+      lib.findFirst (set: set != null && (librariesOf set).areAvailable)
+        (throw "corral: this nixpkgs has no supported Python for which the needed wheels exist")
+        [
+          python3Packages
+          python314Packages
+        ];
   inherit (packages) python;
   libraries = librariesOf packages;
 in

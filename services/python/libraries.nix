@@ -12,31 +12,58 @@ let
   arch = lib.removeSuffix "-linux" stdenv.hostPlatform.system;
   inherit (builtins.fromTOML (builtins.readFile ../../python/pyproject.toml)) project;
 
-  # A requirement such as "redis[hiredis]>=7.3.0,<9".
+  # A requirement such as "redis[hiredis]>=7.3.0,<9", "mcp-types==2.4.1" or "anyio".
   parse =
     text:
     let
-      group = lib.elemAt (builtins.match "([a-z0-9-]+)([[].*])?>=([0-9.]+),<([0-9.]+)" text);
+      group = lib.elemAt (builtins.match "([a-z0-9-]+)([[].*])?(.*)" text);
     in
     {
       inherit text;
       name = group 0;
-      from = group 2;
-      below = group 3;
+      bounds = group 2;
     };
+
+  isWithin =
+    bounds: version:
+    let
+      comparisons = {
+        ">=" = lib.versionAtLeast;
+        "<" = lib.versionOlder;
+        "==" = one: other: one == other;
+      };
+      holds =
+        bound:
+        let
+          group = lib.elemAt (builtins.match "([<=>]+)(.+)" bound);
+        in
+        comparisons.${group 0} version (group 1);
+    in
+    bounds == "" || lib.all holds (lib.splitString "," bounds);
 
   isUsable =
     required:
     let
-      found = packages.${required.name} or { version = "0"; };
+      found = packages.${required.name};
       usable =
-        lib.versionAtLeast found.version required.from
-        && lib.versionOlder found.version required.below
-        && !found.disabled or false
+        packages ? ${required.name}
+        && isWithin required.bounds found.version
+        && !found ? meta.problems.unsupportedPython
+        && !found ? meta.problems.broken
         && !found.meta.broken or false;
     in
     # nixpkgs replaces a removed package with an error.
     (builtins.tryEval usable).value;
+
+  needsWheel = required: wheels ? ${required.name} && !isUsable required;
+
+  # The build checks the versions of the libraries that have no wheel here.
+  provide =
+    required:
+    if needsWheel required then
+      install required.name wheels.${required.name}
+    else
+      packages.${required.name};
 
   hashOf = wheel: wheel.sha256 or wheel.compiled.${pythonVersion}.${arch} or null;
 
@@ -63,10 +90,7 @@ let
       };
       nativeBuildInputs = lib.optional isCompiled autoPatchelfHook;
       buildInputs = lib.optional isCompiled libgcc;
-      dependencies = map (needed: packages.${needed} or (install needed wheels.${needed})) (
-        wheel.needs or [ ]
-      );
-      dontCheckRuntimeDeps = wheel.isOnlyImported or false;
+      dependencies = map provide (map parse (wheel.needs or [ ]));
       pythonImportsCheck = [ module ];
       meta = lib.optionalAttrs isCompiled {
         sourceProvenance = [ lib.sourceTypes.binaryNativeCode ];
@@ -74,7 +98,6 @@ let
     };
 
   requirements = map parse project.dependencies;
-  needsWheel = required: wheels ? ${required.name} && !isUsable required;
 
   # Their next major versions change interfaces that Corral uses, and mautrix and mcp refuse them.
   knownBreaks = [
@@ -90,20 +113,15 @@ in
   # check_libraries.py tries the libraries instead. `pythonRelaxDeps` would drop the lower bounds.
   relaxBounds = lib.concatMapStrings (one: ''
     substituteInPlace pyproject.toml \
-      --replace-fail '"${one.text}"' '"${lib.removeSuffix ",<${one.below}" one.text}"'
+      --replace-fail '"${one.text}"' '"${lib.head (lib.splitString ",<" one.text)}"'
   '') relaxed;
 
-  # Whether every wheel that is needed exists for this Python.
-  areAvailable = lib.all (required: hashOf wheels.${required.name} != null) (
-    lib.filter needsWheel requirements
-  );
+  # Whether Corral supports this Python, and every wheel that is needed exists for it.
+  areAvailable =
+    isWithin project.requires-python pythonVersion
+    && lib.all (required: hashOf wheels.${required.name} != null) (
+      lib.filter needsWheel requirements
+    );
 
-  # The build checks the versions of the libraries that have no wheel here.
-  all = map (
-    required:
-    if needsWheel required then
-      install required.name wheels.${required.name}
-    else
-      packages.${required.name}
-  ) requirements;
+  all = map provide requirements;
 }

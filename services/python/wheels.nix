@@ -1,7 +1,9 @@
 # The wheels that replace a library of nixpkgs if that is missing, broken or of an unsupported
 # version. They are the ones that the tests use. No other library of Corral depends on one of these,
-# so a replacement cannot put two versions into one environment. A wheel that another one `needs`
-# is used only where nixpkgs has no such library, for the same reason.
+# so a replacement cannot put two versions into one environment.
+#
+# `needs` lists a wheel's dependencies. One that has a wheel here too carries the bounds from the
+# metadata, which choose between that wheel and nixpkgs. The build checks the versions of the rest.
 {
   aiosqlite = {
     version = "0.22.1";
@@ -16,34 +18,11 @@
     sha256 = "fcee664c9a206ac06913d8fc4b41b5fc1bd9c38b8242b0d5cb14d21f142b8bda";
   };
   genai-prices = {
-    version = "0.4.2";
-    sha256 = "f859cb2fe83e05a666184e5c513d5aee32ba73fa47dc8c38ec256549194b05f8";
+    version = "0.4.3";
+    sha256 = "ef3eb9c82fc86debfb97a3989ff82ebff29822ff3418044910226fef7aa7c352";
     needs = [
       "httpx2"
       "pydantic"
-    ];
-  };
-  # genai-prices and mcp import these two for HTTP clients, which Corral never starts. So nixpkgs'
-  # older idna and anyio will do.
-  httpcore2 = {
-    version = "2.18.5";
-    sha256 = "596b56aa6c2a97119d8dceacb6bc7d0dbcd805ac9414d6aa680723bd8e32e06b";
-    isOnlyImported = true;
-    needs = [
-      "h11"
-      "truststore"
-    ];
-  };
-  httpx2 = {
-    version = "2.18.5";
-    sha256 = "61ad5fbbf0484998f5784bfab655fb378a2d6cdc19754436d1b65ad11921b146";
-    isOnlyImported = true;
-    needs = [
-      "anyio"
-      "httpcore2"
-      "idna"
-      "truststore"
-      "typing-extensions"
     ];
   };
   mautrix = {
@@ -63,7 +42,7 @@
       "cryptography"
       "httpx2"
       "jsonschema"
-      "mcp-types"
+      "mcp-types==2.4.1"
       "opentelemetry-api"
       "pydantic"
       "pyjwt"
@@ -104,8 +83,6 @@
     version = "0.10.0";
     # A compiled library has one wheel for each Python and processor.
     compiled = {
-      "3.13".aarch64 = "291f85fe5f273e8a8cdc39ef343fdee382940e23e27b0f329419616f9e128c32";
-      "3.13".x86_64 = "83d68ff5419962cf2b573ed98ab86d9dbc1914d3a251f967351c6915bf1ee651";
       "3.14".aarch64 = "558afdb4326b812d41f60327ffe439177a39ebe57d33d8f07cd7e5b9066fce5f";
       "3.14".x86_64 = "6239beee1d363663a836b7bae257400bf36963471c81e28eff6d1304c4ef2abc";
       "3.15".x86_64 = "ebda9dce356cb3b32e22ca82fbb98f295c607253e94d81c0299230ca18c00064";

@@ -20,7 +20,7 @@ BASE = """
     fileSystems."/" = { device = "/dev/vda1"; fsType = "ext4"; };
     boot.loader.grub.enable = false;
     documentation.nixos.enable = false;
-    system.stateVersion = "26.05";
+    system.stateVersion = "26.11";
   }
 """
 AGENT = """

@@ -188,8 +188,6 @@ def test_a_template_extends_the_machine_and_cannot_replace_it(pristine, tmp_path
     # `nix flake init` cannot read from a relocated store, so this one has its own store directory.
     own = f"local?store={tmp_path}/own/store&state={tmp_path}/own/state&log={tmp_path}/own/log"
     flake.run(new, store, "init", "--store", own, "--template", f"path:{pristine}#{template}")
-    # A named release would move a newer machine back.
-    assert '"github:NixOS/nixpkgs/CHANNEL"' in (new / "flake.nix").read_text()
 
     def evaluate(name):
         return flake.run(
@@ -230,11 +228,18 @@ def test_every_example_host_is_in_the_list() -> None:
     assert set(rendered_hosts.examples()) == there - others
 
 
+def test_each_template_names_the_flakes_release():
+    files = [nix.ROOT / "flake.nix", *nix.EXAMPLES.glob("templates/*/flake.nix")]
+    urls = [re.findall(r'nixpkgs\.url = "(.*)"', file.read_text()) for file in files]
+    assert urls[1:]
+    assert urls == [["github:NixOS/nixpkgs/nixos-26.11"]] * len(files)
+
+
 def test_nixpkgs_is_pinned_to_a_release(pristine: Path, tmp_path: Path) -> None:
     found = json.loads(
         flake.run(pristine, tmp_path, "metadata", "--json", "--no-update-lock-file", "path:.")
     )
     nixpkgs = found["locks"]["nodes"]["nixpkgs"]
-    assert nixpkgs["original"]["ref"] == "nixos-26.05"
+    assert nixpkgs["original"]["ref"] == "nixos-26.11"
     assert re.fullmatch(r"[0-9a-f]{40}", nixpkgs["locked"]["rev"])
     assert re.fullmatch(r"sha256-[A-Za-z0-9+/]{43}=", nixpkgs["locked"]["narHash"])

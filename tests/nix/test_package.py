@@ -6,8 +6,11 @@ import subprocess
 import sys
 import sysconfig
 import tomllib
+from importlib import metadata
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from corral.local.servers.wait import until
 from tests.harness.console import Console
@@ -21,71 +24,119 @@ SUBSTITUTE = 'substituteInPlace() { t=$(<"$1"); [[ $t = *"$3"* ]]; echo "${t//"$
 SCRIPT = "#!/build/python\nimport sys\nfrom corral.main import cli\nsys.exit(cli())\n"
 # The nixpkgs hook that lists the libraries. The interpreter itself has none of them.
 HOOK = 'buildPythonPath() { program_PYTHONPATH="$LIBRARIES"; }'
-PICKED = """
+SELECT = """
   let
     builders = import SHIM/pkgs/builders.nix { inherit lib; system = "x86_64-linux"; };
-    set = version: (import SHIM/pkgs/python.nix {
-      inherit lib builders pkgs version;
-      changed = { CHANGED };
-    }).pkgs;
-    corral = pkgs.callPackage SERVICES/corral/package.nix {
-      python3Packages = set "DEFAULT";
-      python314Packages = set "3.14";
+    describe = one: {
+      name = one.pname;
+      inherit (one) version;
+      abi = one.src.abi or null;
+      needs = map describe one.dependencies or [ ];
     };
-    wheels = lib.filter (library: library ? src) corral.dependencies;
-  in {
-    python = corral.python.pythonVersion;
-    wheels = lib.listToAttrs (map (one: lib.nameValuePair one.src.pname one.src.abi) wheels);
-  }
-"""
-
-
-def pick(default, changed=""):
-    text = PICKED.replace("SHIM", str(nix.SHIM)).replace("SERVICES", str(SERVICES))
-    return hosts.one("[ ]", text.replace("DEFAULT", default).replace("CHANGED", changed))
-
-
-@pytest.mark.parametrize(
-    ("default", "picked"), [("3.13", "3.13"), ("3.14", "3.14"), ("3.15", "3.15"), ("3.16", "3.14")]
-)
-def test_the_default_python_is_used_if_it_has_wheels(default, picked):
-    wheels = dict.fromkeys(("chardet", "genai_prices", "mautrix", "mcp", "tinytag"), "none")
-    wheels["vodozemac"] = f"cp{picked.replace('.', '')}"
-    assert pick(default) == {"python": picked, "wheels": wheels}
-
-
-def test_a_wheel_replaces_each_library_that_is_old_new_broken_or_removed():
-    changed = """
-      mautrix.version = "0.20.8"; mcp.version = "3.0.0"; redis.disabled = true;
-      pyte.meta.broken = true; cronsim.version = throw "removed";
-    """
-    assert set(pick("3.14", changed)["wheels"]) == {
-        *("mautrix", "mcp", "redis", "pyte", "cronsim"),
-        *("chardet", "genai_prices", "tinytag", "vodozemac"),
-    }
-
-
-@pytest.mark.parametrize(
-    ("added", "wheels"),
-    [
-        ("", {"httpx2", "httpcore2", "mcp_types"}),
-        ('httpx2 = packages.httpx // { version = "2.3"; };', {"mcp_types"}),
-    ],
-)
-def test_a_wheel_gets_further_wheels_only_where_nixpkgs_lacks_them(added, wheels):
-    text = f"""
+    select = default: changed:
       let
-        packages = pkgs.python3Packages;
-        libraries = pkgs.callPackage {SERVICES}/python/libraries.nix {{
-          packages = packages // {{ {added} }};
-        }};
-        below = one:
-          lib.concatMap (need: [ need.src.pname ] ++ below need)
-            (lib.filter (need: need ? src) one.dependencies);
+        set = version:
+          (import SHIM/pkgs/python.nix { inherit lib builders pkgs version changed; }).pkgs;
+        corral = pkgs.callPackage SERVICES/corral/package.nix {
+          python3Packages = set default;
+          python314Packages = set "3.14";
+        };
       in
-      lib.concatMap below (lib.filter (one: one ? src) libraries.all)
-    """
-    assert set(hosts.one("[ ]", text)) == wheels
+      describe corral // { python = corral.python.pythonVersion; };
+  in
+""".replace("SHIM", str(nix.SHIM)).replace("SERVICES", str(SERVICES))
+# The stub has the oldest libraries that 26.11 may have, and no vodozemac.
+OUTDATED = {"chardet", "genai-prices", "mautrix", "vodozemac"}
+# What else 26.11 may have, and the wheels that it then takes. Its `mcp` may still be version 1.
+VARIANTS = {
+    "": OUTDATED,
+    'mcp.version = "2.3.0"; mcp-types.version = "2.3.0";': OUTDATED,
+    'vodozemac.version = "0.10.0";': OUTDATED - {"vodozemac"},
+    'mcp.version = "1.27.0"; mcp-types.version = "2.2.0";': OUTDATED | {"mcp", "mcp-types"},
+    'mcp.version = "1.27.0"; mcp-types.version = "2.3.0";': OUTDATED | {"mcp", "mcp-types"},
+    'mcp.version = "1.27.0"; mcp-types.version = "2.4.1";': OUTDATED | {"mcp"},
+    'mcp.version = "3.0.0"; mcp-types.version = "3.0.0";': OUTDATED | {"mcp", "mcp-types"},
+    'tinytag.version = "2.2.1";': OUTDATED | {"tinytag"},
+}
+
+
+def select(default, *changes):
+    """Return the package's tree of dependencies for each change of nixpkgs' libraries."""
+    calls = " ".join(f'(select "{default}" {{ {changed} }})' for changed in changes)
+    return hosts.one("[ ]", f"{SELECT} [ {calls} ]")
+
+
+def walk(package):
+    for library in package["needs"]:
+        yield library
+        yield from walk(library)
+
+
+def list_wheels(package):
+    return {library["name"]: library for library in walk(package) if library["abi"]}
+
+
+def find_unmet(package, requirements, python):
+    """Yield each requirement that a package's dependencies do not meet, as nixpkgs' hook would."""
+    given = {library["name"]: library["version"] for library in package["needs"]}
+    environment = {"python_version": python, "python_full_version": f"{python}.0", "extra": ""}
+    for required in map(Requirement, requirements):
+        if required.marker and not required.marker.evaluate(environment):
+            continue
+        version = given.get(canonicalize_name(required.name))
+        if version is None or version not in required.specifier:
+            yield f"{package['name']} needs {required}, and gets {version}"
+
+
+def check_dependencies(corral):
+    """Compare Corral and each wheel with its metadata. The wheels are those installed here."""
+    project = tomllib.loads((nix.ROOT / "python/pyproject.toml").read_text())["project"]
+    unmet = list(find_unmet(corral, project["dependencies"], corral["python"]))
+    for name, wheel in list_wheels(corral).items():
+        assert wheel["version"] == metadata.version(name)
+        unmet += find_unmet(wheel, metadata.requires(name) or [], corral["python"])
+    assert unmet == []
+    versions = {(library["name"], library["version"]) for library in walk(corral)}
+    assert len(versions) == len(dict(versions))
+
+
+@pytest.mark.parametrize(
+    ("default", "picked"), [("3.14", "3.14"), ("3.15", "3.15"), ("3.16", "3.14")]
+)
+def test_the_default_python_is_used_if_it_is_supported(default, picked):
+    with_wheel, without = select(default, "", 'vodozemac.version = "0.10.0";')
+    assert with_wheel["python"] == without["python"] == picked
+    assert list_wheels(with_wheel)["vodozemac"]["abi"] == f"cp{picked.replace('.', '')}"
+
+
+def test_an_older_nixpkgs_is_refused():
+    older = 'lib = lib // { trivial.release = "26.05"; };'
+    with pytest.raises(nix.NixError, match=r"needs nixpkgs 26\.11 or later, not 26\.05"):
+        hosts.one("[ ]", f"(pkgs.callPackage {SERVICES}/corral/package.nix {{ {older} }}).pname")
+
+
+@pytest.mark.suite("quick")
+def test_each_wheel_gets_what_its_metadata_requires_on_26_11():
+    for (changed, wheels), corral in zip(VARIANTS.items(), select("3.14", *VARIANTS), strict=True):
+        check_dependencies(corral)
+        assert set(list_wheels(corral)) == wheels, changed
+
+
+@pytest.mark.parametrize("python", ["3.14", "3.15"])
+def test_a_wheel_replaces_each_library_that_is_old_new_broken_or_removed(python):
+    names = hosts.one("[ ]", f"lib.attrNames (import {SERVICES}/python/wheels.nix)")
+    faults = (
+        'version = "0.0.1"',
+        'version = "999"',
+        'version = throw "removed"',
+        "meta.broken = true",
+        "meta.problems.broken = { }",
+        "meta.problems.unsupportedPython = { }",
+    )
+    changes = [" ".join(f"{name}.{fault};" for name in names) for fault in faults]
+    for corral in select(python, *changes):
+        check_dependencies(corral)
+        assert set(list_wheels(corral)) == set(names)
 
 
 def read_package(attribute):
@@ -130,7 +181,7 @@ def install_program(tmp_path):
     fixup = re.sub(r"/nix/store/[^/]+", sys.base_prefix, read_package("postFixup"))
     libraries = f"{nix.ROOT}/python:{sysconfig.get_path('purelib')}"
     subprocess.run(
-        ["bash", "-euc", f"{HOOK}\n{fixup.replace('python3.13', f'python{version}')}"],
+        ["bash", "-euc", f"{HOOK}\n{fixup.replace('python3.14', f'python{version}')}"],
         env={"PATH": os.defpath, "out": tmp_path / "out", "LIBRARIES": libraries},
         check=True,
     )

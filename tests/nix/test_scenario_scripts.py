@@ -63,7 +63,7 @@ def test_every_scenario_passes(checkers, tmp_path):
         ("def retry(): pass", "rebinds retry"),
         ("machine.succeed('true', timeout=60)", "invalid-argument-type"),
         ("server.start()", "unresolved-reference"),
-        ("import pytest", "unresolved-import"),
+        ("import pytest", "import-not-found"),
         ("import json", "imported but unused"),
     ],
 )

@@ -76,5 +76,5 @@ in
 
   environment.etc."passwords/openai".text = "the-real-key";
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

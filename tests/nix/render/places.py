@@ -71,8 +71,6 @@ _PROGRAMS = {
 _ALIASES = {
     "bash-interactive": "bash",
     "python3-env": "python3",
-    "python3.13-corral": "corral",
-    "python3.12-corral": "corral",
 }
 
 PROXY = "lib/systemd/systemd-socket-proxyd"

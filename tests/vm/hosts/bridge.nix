@@ -63,5 +63,5 @@
   users.groups.echo-agent = { };
 
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

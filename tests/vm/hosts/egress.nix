@@ -72,5 +72,5 @@ in
 
   environment.systemPackages = [ pkgs.nftables ];
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

@@ -120,5 +120,5 @@ in
   environment.systemPackages = [ config.services.postgresql.package ];
   time.timeZone = "Asia/Tokyo";
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

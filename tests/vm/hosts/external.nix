@@ -40,5 +40,5 @@
   };
 
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

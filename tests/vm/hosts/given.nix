@@ -90,5 +90,5 @@ in
   # What the scenario itself runs.
   environment.systemPackages = [ pkgs.nftables ];
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

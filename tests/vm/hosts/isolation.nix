@@ -94,5 +94,5 @@ in
 
   environment.systemPackages = [ pkgs.git ];
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

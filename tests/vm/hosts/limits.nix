@@ -21,5 +21,5 @@
   boot.kernel.sysctl."vm.panic_on_oom" = 0;
 
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

@@ -45,5 +45,5 @@
   environment.etc.git-token.text = "dummy-token-0123456789";
   environment.systemPackages = [ pkgs.git ];
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

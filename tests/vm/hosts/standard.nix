@@ -45,5 +45,5 @@ in
   };
 
   networking.hostName = "machine";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

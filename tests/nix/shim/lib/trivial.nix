@@ -34,7 +34,7 @@ _lib: rec {
   mapNullable = f: value: if value == null then null else f value;
   defaultTo = fallback: value: if value == null then fallback else value;
 
-  release = "26.05";
+  release = "26.11";
   version = "${release}pre-shim";
 
   boolToString = value: if value then "true" else "false";

@@ -3,13 +3,13 @@
   lib,
   builders,
   pkgs,
-  version ? "3.13",
-  changed ? { }, # attributes of single packages, such as their version
+  version ? "3.14",
+  changed ? { }, # attributes of single packages, such as their version; a new name adds one
 }:
 let
   python =
     builders.package "python3" {
-      version = "${version}.9";
+      version = "${version}.10";
       mainProgram = "python3";
     }
     // {
@@ -20,67 +20,71 @@ let
       withPackages =
         select:
         builders.package "python3-env" {
-          version = "${version}.9";
+          version = "${version}.10";
           mainProgram = "python3";
           needs = map toString (select packages);
         };
     };
   named =
     name: release:
-    builders.package "python${version}-${name}" { version = release; } // changed.${name} or { };
-  # Only the versions that services/python/libraries.nix compares are real.
+    builders.package "python${version}-${name}" { version = release; }
+    // {
+      pname = name;
+    }
+    // changed.${name} or { };
+  # What Corral runs with, as last seen on the way to 26.11. The release may have later versions.
   versions = {
-    aiosqlite = "0.21.0";
-    chardet = "5.2.0";
+    aiohttp = "3.14.1";
+    aiosqlite = "0.22.1";
+    anyio = "4.13.0";
+    asyncpg = "0.31.0";
+    attrs = "26.1.0";
+    chardet = "7.7.0";
+    click = "8.3.1";
     cronsim = "2.7";
-    genai-prices = "0.0.67";
+    cryptography = "48.0.0";
+    genai-prices = "0.2.3";
+    hiredis = "3.4.0";
+    httpx2 = "2.12.0";
+    jsonschema = "4.26.0";
+    markdown-it-py = "4.0.0";
     mautrix = "0.21.0";
-    mcp = "1.27.0";
+    mcp = "2.2.0";
+    mcp-types = "2.2.0";
+    opentelemetry-api = "1.34.0";
+    prometheus-client = "0.25.0";
+    pycryptodome = "3.23.0";
+    pydantic = "2.14.2";
+    pydantic-settings = "2.12.0";
+    pyjwt = "2.13.0";
     pyte = "0.8.2";
-    redis = "7.4.0";
-    structlog = "25.5.0";
+    python-multipart = "0.0.29";
+    redis = "8.0.1";
+    rich = "14.3.3";
+    sse-starlette = "3.2.0";
+    starlette = "1.1.0";
+    structlog = "26.1.0";
+    tinytag = "2.3.2";
+    tomlkit = "0.14.0";
+    typing-extensions = "4.15.0";
+    typing-inspection = "0.4.2";
+    uvicorn = "0.40.0";
+    wcwidth = "0.6.0";
+    yarl = "1.23.0";
   };
-  others = lib.genAttrs [
-    "aiohttp"
-    "anyio"
-    "asyncpg"
-    "attrs"
-    "click"
-    "cryptography"
-    "h11"
+  tools = lib.genAttrs [
     "hatchling"
-    "hiredis"
     "httpx"
     "hypothesis"
-    "idna"
-    "jsonschema"
-    "markdown-it-py"
     "mkdocs-material"
     "mypy"
-    "opentelemetry-api"
-    "prometheus-client"
     "psycopg2"
-    "pycryptodome"
-    "pydantic"
-    "pydantic-settings"
-    "pyjwt"
     "pytest"
-    "python-multipart"
     "pyyaml"
-    "rich"
     "ruff"
     "setuptools" # for the releases in tests/vm/test_upgrade.py
-    "sse-starlette"
-    "starlette"
-    "tomlkit"
-    "truststore"
-    "typing-extensions"
-    "typing-inspection"
-    "uvicorn"
-    "wcwidth"
-    "yarl"
   ] (_: "0");
-  packages = lib.mapAttrs named (others // versions)
+  packages = lib.mapAttrs named (lib.mapAttrs (_: _: "0") changed // tools // versions)
   // {
     inherit python;
     callPackage = lib.callPackageWith (pkgs // packages);
@@ -97,6 +101,7 @@ let
       needs = map toString (args.dependencies or [ ] ++ args.build-system or [ ]);
     }
     // {
+      inherit (args) pname;
       meta = args.meta or { };
       dependencies = args.dependencies or [ ];
       src = args.src or null;

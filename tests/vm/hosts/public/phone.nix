@@ -32,5 +32,5 @@ in
     pkgs.netcat
   ];
   networking.hostName = "phone";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

@@ -53,5 +53,5 @@ in
     "passwords/alerts".text = "the-token-of-the-alerts";
   };
   networking.hostName = "server";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

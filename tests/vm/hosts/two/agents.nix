@@ -41,5 +41,5 @@
     6379
   ];
   networking.hostName = "agents";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }

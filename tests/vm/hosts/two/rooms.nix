@@ -57,5 +57,5 @@
     8008
   ];
   networking.hostName = "rooms";
-  system.stateVersion = "26.05";
+  system.stateVersion = "26.11";
 }
