@@ -89,8 +89,12 @@ class Budgets:
         return start.astimezone(UTC), end.astimezone(UTC)
 
     def describe_reset(self, instant: datetime) -> str:
-        end = self.day_of(instant)[1].astimezone(load_zone(self.time_zone))
-        return f"The budget resets on {end:%Y-%m-%d at %H:%M} ({self.time_zone})."
+        _, end = self.day_of(instant)
+        return f"The budget resets on {format_time(end, self.time_zone)}."
+
+
+def format_time(instant: datetime, time_zone: str) -> str:
+    return f"{instant.astimezone(load_zone(time_zone)):%Y-%m-%d at %H:%M} ({time_zone})"
 
 
 @functools.cache  # it reads a file
@@ -150,9 +154,12 @@ class Spending:
 
     def find_overspent(self, accounts: Iterable[Account]) -> Scope | None:
         """Return the scope of the first account whose running work must stop."""
-        stopping = [account for account in accounts if account[0] in (Scope.AGENT, Scope.SENDER)]
-        return self.find_exhausted(stopping, ("cost",))
+        return self.find_exhausted(accounts, ("cost",))
 
     def add_run(self, accounts: Iterable[Account]) -> None:
         for account in accounts:
             self.usage[account].runs += 1
+
+    def remove_run(self, accounts: Iterable[Account]) -> None:
+        for account in accounts:
+            self.usage[account].runs -= 1

@@ -51,6 +51,9 @@ PULL_DEFERRED = register("pulls.turn.deferred", "a follow-up turn waits behind a
 PULL_STOPPED = register("pulls.stop.recorded", "follow-ups are stopped; background work is not")
 ISSUE_START_WRITTEN = register("issues.start.written", "a task's job is not committed yet")
 ISSUE_STARTED = register("issues.start.committed", "a task has its job, which is not claimed")
+ISSUE_PAUSED = register(
+    "issues.pause.committed", "a task is marked as paused; its job has no result"
+)
 ISSUE_END_WRITTEN = register("issues.end.written", "a task's end and summary are not committed yet")
 ISSUE_ENDED = register("issues.end.committed", "a task has ended; its summary is not sent")
 ISSUE_COMMAND_WRITTEN = register(

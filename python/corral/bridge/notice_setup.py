@@ -25,6 +25,7 @@ def build_notices(
     profiles = _list_profiles(settings, rooms)
     notices = RoomNotices(queries.ledger, rooms, directory, policy, profiles, cards=queries.cards)
     notices.order_per_conversation = settings.order == "conversation"
+    notices.time_zone = settings.budgets.time_zone
     notices.waits = describe_waits(settings)
     is_admin = make_power_check(rooms, settings.cancel_power_level)
     names = {key: profiles[key].name for key in settings.agents}

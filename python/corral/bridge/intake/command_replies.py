@@ -5,6 +5,7 @@ A reply is made when its notice is posted, so the ledger holds no content.
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from corral.bridge import wait_causes
@@ -123,6 +124,7 @@ class Invocation:
     directory: RoomDirectory
     waits: Waits = field(default_factory=Waits)
     cards: AgentCards = field(default_factory=AgentCards)
+    time_zone: str = "UTC"  # of the budgets
 
 
 async def _list_agents(call: Invocation) -> str | Problem:
@@ -160,7 +162,7 @@ async def _list_issue_tasks(call: Invocation) -> str:
         and not call.policy.access_refusal(call.sender, call.room_id, row["ghost"])
     ]
     names = {key: agent.name for key, agent in call.agents.items()}
-    return issue_lists.format_overview(listed, names)
+    return issue_lists.format_overview(listed, names, datetime.now(UTC), call.time_zone)
 
 
 async def _welcome(call: Invocation) -> str | None:

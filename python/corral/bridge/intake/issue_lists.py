@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from enum import IntEnum, auto
 from typing import Final
 
@@ -45,7 +46,9 @@ class ListedTask:
     has_unpriced: bool
 
 
-def format_overview(listed: Sequence[ListedTask], names: Mapping[str, str]) -> str:
+def format_overview(
+    listed: Sequence[ListedTask], names: Mapping[str, str], now: datetime, time_zone: str
+) -> str:
     """`listed` is in the order of acceptance, and `names` has each agent's display name."""
     if not listed:
         return NO_TASKS
@@ -58,7 +61,7 @@ def format_overview(listed: Sequence[ListedTask], names: Mapping[str, str]) -> s
         name = f"Issue {task.number}"
         if has_several_places:
             name += f" ({names.get(task.ghost, task.ghost)}, `{fit_code_span(task.project)}`)"
-        ranked.append((rank, f"- {name}: {_describe_task(one, rank)}"))
+        ranked.append((rank, f"- {name}: {_describe_task(one, rank, now, time_zone)}"))
     lines = [line for _, line in sorted(ranked, key=lambda pair: pair[0])]
     if len(lines) > LINES_MAX:
         lines[LINES_MAX:] = [f"- and {len(lines) - LINES_MAX} more"]
@@ -74,6 +77,8 @@ def _rank(one: ListedTask, *, is_latest: bool) -> Rank:
     task = one.task
     if one.asks:
         return Rank.ASKS
+    if task.is_paused and task.reason != Ending.STOPPED:
+        return Rank.WAITING
     if task.state == TaskState.RUNNING:
         return Rank.RUNNING
     if task.state == TaskState.WAITING:
@@ -84,7 +89,7 @@ def _rank(one: ListedTask, *, is_latest: bool) -> Rank:
     return Rank.UNFINISHED
 
 
-def _describe_task(one: ListedTask, rank: Rank) -> str:
+def _describe_task(one: ListedTask, rank: Rank, now: datetime, time_zone: str) -> str:
     match rank:
         case Rank.ASKS:
             state = "**Needs you:** it has asked a question"
@@ -93,7 +98,7 @@ def _describe_task(one: ListedTask, rank: Rank) -> str:
         case Rank.RUNNING:
             state = "stopping" if one.task.reason == Ending.STOPPED else "running"
         case Rank.WAITING:
-            state = issue_texts.describe_wait(one.task)
+            state = issue_texts.describe_wait(one.task, now, time_zone)
         case _:
             state = issue_texts.describe_outcome(one.task)
     if one.cost is None:

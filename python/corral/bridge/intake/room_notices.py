@@ -89,6 +89,7 @@ class RoomNotices:
     _asking: dict[str, asyncio.Task[str | Problem | None]] = field(default_factory=dict)
     pulls: PullOverview | None = None
     issue_command: IssueCommand | None = None
+    time_zone: str = "UTC"
 
     async def run(self, active: asyncio.Event) -> None:
         """Deliver notices while `active` is set, until cancelled."""
@@ -286,5 +287,6 @@ class RoomNotices:
             directory=self.directory,
             waits=self.waits,
             cards=self.cards,
+            time_zone=self.time_zone,
         )
         return await command_replies.compose_reply(row["kind"], call)

@@ -9,13 +9,14 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import context_keys, crashpoints, ids
-from corral.bridge.budgets import START_MEASURES, Budgets, Scope, Spending, accounts_of
+from corral.bridge.budgets import START_MEASURES, Account, Budgets, Scope, Spending, accounts_of
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASON_OF, ControlKind
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.background import Owner
 from corral.bridge.ledger.budgets import read_spending
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.origins import RULES_OF, Origin
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
 from corral.core.wire.costs import TaskCost
@@ -47,7 +48,7 @@ async def enforce_budgets(connection: Connection, budgets: Budgets) -> None:
         return
     spending = await read_spending(connection, budgets)
     for task in tasks:
-        if spending.find_overspent(accounts_of(task["ghost"], task["sender"], unprompted=True)):
+        if spending.find_overspent(_list_accounts(task)):
             cause = f"{task['task']} {task['background_at'].isoformat()}"
             notice_id = ids.room_notice(NoticeKind.OVER_BUDGET, cause, task["ghost"])
             await connection.execute(SQL["stop_background"], task["ghost"], task["task"], notice_id)
@@ -56,8 +57,23 @@ async def enforce_budgets(connection: Connection, budgets: Budgets) -> None:
             await _stop_turn(connection, turn["job_id"], scope)
 
 
+def _list_accounts(work: Mapping[str, Any]) -> list[Account]:
+    """Return the accounts whose budgets stop a turn or background work.
+
+    `unprompted_budget` pays for every own turn, but spares those of a person's request.
+    """
+    is_prompted = RULES_OF[work["origin"] or Origin.LATE].is_prompted
+    return accounts_of(work["ghost"], work["payer"], unprompted=not is_prompted)
+
+
+async def is_unprompted_task(ledger: Ledger, ghost: str, task: str | None) -> bool:
+    """Whether a schedule, a webhook, a label or a pull request is known to have begun a task."""
+    origin = await ledger.fetchval(SQL["read_origin"], ghost, task)
+    return origin not in (None, Origin.LATE) and not RULES_OF[origin].is_prompted
+
+
 def _find_exhausted(spending: Spending, turn: Mapping[str, Any]) -> Scope | None:
-    accounts = accounts_of(turn["ghost"], turn["payer"], unprompted=turn["unprompted"])
+    accounts = _list_accounts(turn)
     if turn["is_waiting"]:
         return spending.find_exhausted(accounts, START_MEASURES)
     return spending.find_overspent(accounts)

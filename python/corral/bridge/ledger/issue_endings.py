@@ -45,7 +45,7 @@ async def _settle_task(connection: Connection, row: Any) -> None:
     may_pass = obstacle in (*PASSING_OBSTACLES, ROLLED_BACK)
     if may_pass and not row["is_stopped"]:
         await connection.execute(SQL["wait_again"], task.task_id, obstacle)
-        if obstacle in PASSING_OBSTACLES:
+        if obstacle in PASSING_OBSTACLES and not task.is_paused:  # a pause has its own notice
             doublings = min(task.starts - 1, 10)
             await hold_back(connection, task, obstacle, min(RETRY_FIRST * 2**doublings, RETRY_MAX))
         return

@@ -2,8 +2,10 @@
 
 import re
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Final
 
+from corral.bridge.budgets import format_time
 from corral.bridge.domain import Reason
 from corral.bridge.ledger.issue_runs import BUDGET
 from corral.bridge.ledger.issues import Ending, IssueTask
@@ -13,6 +15,10 @@ from corral.core.wire.issues import Obstacle
 
 SUMMARY_LINES_MAX: Final = 50
 NOT_RETRIED: Final = "I did not retry this task, because the issue has another one by now."
+_AFTER_PAUSE: Final = (
+    "A daily budget has paused your work, and a command may have been cut off. Check what your "
+    "last commands have done before you rely on them or run them again."
+)
 _URL: Final = re.compile(r"https?://[A-Za-z0-9._~:/%+=-]+")
 
 # Each completes "It did not start, because …".
@@ -51,13 +57,23 @@ _WAITS: Final[Mapping[str, str]] = {
 def format_prompt(task: IssueTask, *, is_retry: bool) -> str:
     """The runner puts its own instructions before that of a start."""
     request = f"Do issue {task.number}."
-    if is_retry:
+    if is_retry or task.paused_at:
         request = f"Go on with issue {task.number}. Do not repeat what is done."
+    if task.paused_at and not is_retry:
+        request = f"{request} {_AFTER_PAUSE}"
     return join_paragraphs(request, task.instructions)
 
 
-def format_obstacle(obstacle: Obstacle, number: str) -> str:
-    text = f"I did not start, because {_OBSTACLES[obstacle]}."
+def format_pause(cause: str, until: str) -> str:
+    return (
+        f"{cause}, so I paused this task until {until}. It then goes on by itself. "
+        "To end it, reply to this message with `!stop`."
+    )
+
+
+def format_obstacle(obstacle: Obstacle, number: str, *, was_paused: bool) -> str:
+    verb = "go on" if was_paused else "start"
+    text = f"I did not {verb}, because {_OBSTACLES[obstacle]}."
     if obstacle is Obstacle.CHANGED:
         return f"{text} Read it again. To hand it over as it is now, send `!issue {number}`."
     return text
@@ -66,9 +82,11 @@ def format_obstacle(obstacle: Obstacle, number: str) -> str:
 def describe_outcome(task: IssueTask) -> str:
     """Name an ended task's pull request, or say why there is none."""
     reason = task.reason or ""
-    if reason in _OBSTACLES and not task.pull_number:
-        return f"not started, because {_OBSTACLES[reason]}"
     ending = _ENDINGS.get(reason, "it failed")
+    if reason in _OBSTACLES and task.paused_at:
+        ending = f"it did not go on after its pause, because {_OBSTACLES[reason]}"
+    elif reason in _OBSTACLES and not task.pull_number:
+        return f"not started, because {_OBSTACLES[reason]}"
     if not task.pull_number:
         return ending if reason == Ending.STOPPED else f"no pull request: {ending}"
     name = f"pull request {task.pull_number}"
@@ -77,7 +95,12 @@ def describe_outcome(task: IssueTask) -> str:
     return name if reason == Reason.ANSWERED else f"{name}, but unfinished: {ending}"
 
 
-def describe_wait(task: IssueTask) -> str:
+def describe_wait(task: IssueTask, now: datetime, time_zone: str = "UTC") -> str:
+    until = task.own_wait_until
+    if task.is_paused and until and until > now:
+        return f"paused until {format_time(until, time_zone)}, because {_WAITS[BUDGET]}"
+    if task.is_paused:
+        return "paused, and waits for its turn to go on"
     cause = _WAITS.get(task.wait_cause or "")
     return f"waits, because {cause}" if cause else "waits for its turn"
 

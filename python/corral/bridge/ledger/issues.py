@@ -6,9 +6,10 @@
                 └─▶ ended: stopped, withdrawn or expired
 
 `scheduler.issues` starts a task, and ends it once it has no open job. One that has found no clone,
-no forge or no budget waits again. An agent has at most one open task for an issue.
+no forge or no budget waits again. So does one whose turn a budget has stopped: it is *paused*, and
+its next start continues its conversation. An agent has at most one open task for an issue.
 
-Every change needs the intake lock (`unprompted.open_locked`), which orders stops and starts.
+A change of state needs the intake lock (`unprompted.open_locked`), which orders stops and starts.
 """
 
 from collections.abc import Mapping, Sequence
@@ -66,13 +67,25 @@ class IssueTask:
     wait_cause: str | None
     starts: int
     job_id: str | None
+    started_at: datetime | None
     reason: str | None
     pull_number: int | None
     pull_url: str | None
+    own_wait: str | None
+    own_wait_until: datetime | None
+    paused_at: datetime | None
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> IssueTask:
         return cls(**{column.name: row[column.name] for column in fields(cls)})
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether a budget has stopped its last start. Its job may still be posting that."""
+        if not (self.own_wait and self.paused_at and self.started_at):
+            return False
+        # An older bridge starts a task without clearing `own_wait`.
+        return self.state != TaskState.ENDED and self.paused_at >= self.started_at
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -185,6 +198,7 @@ async def end_waiting(
 async def stop(connection: Connection, tasks: Sequence[IssueTask]) -> None:
     """End the tasks that wait, and keep the others from waiting again. Cancel their jobs too."""
     task_ids = [task.task_id for task in tasks]
+    await connection.execute(SQL["record_stops"], task_ids)
     await end_waiting(connection, task_ids, Ending.STOPPED)
     await connection.execute(SQL["mark_stopped"], task_ids)
 

@@ -100,7 +100,10 @@ async def explain_waiting_task(ledger: Ledger, any_id: str) -> WaitingTaskError 
     if row is None:
         return None
     task = IssueTask.of(row)
+    wait = describe_wait(task, datetime.now(UTC))
+    if task.is_paused:
+        wait = f"is {wait}"
     return WaitingTaskError(
-        f"{task.ghost}'s task for issue {task.number} {describe_wait(task)}",
+        f"{task.ghost}'s task for issue {task.number} {wait}",
         hint=f"it starts by itself; {task.owner} can end it with !stop all",
     )

@@ -58,7 +58,8 @@ async def _stop_task(connection: Connection, stop: RoomNotice, task: IssueTask) 
         paragraphs = [stop_texts.format_reply_stop(f"issue {task.number}")]
     else:
         paragraphs = [stop_texts.format_issue_ended(task.number)]
-    if task.job_id and task.state == TaskState.ENDED:  # a cancelled job ends its own work
+    has_no_job = task.state == TaskState.ENDED or task.is_paused
+    if task.job_id and has_no_job:  # a cancelled job ends its own work
         place = (task.room_id, task.ghost, task.owner, stop.thread_root)
         owner = background.Owner(*place, task=task.job_id)
         await background.queue_stop(NoticeKind.TASK_STOPPED, stop.notice_id, owner, connection)

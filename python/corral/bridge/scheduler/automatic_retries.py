@@ -14,7 +14,7 @@ from corral.bridge.incoming import Mention, Refusal
 from corral.bridge.intake.retries import GO_ON
 from corral.bridge.ledger import automatic_retries, budgets, conversations, dependents, unprompted
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.origins import FORGE_ORIGINS, RULES_OF
+from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS, RULES_OF
 from corral.core.crashpoints import crashpoint
 
 
@@ -75,6 +75,8 @@ class AutomaticRetries:
     ) -> str | None:
         if not retry["failed_early"] and retry_policy.has_slash_command(request.text):
             return retry_policy.SLASH_COMMAND  # after an edit, or from release 0.7
+        if retry["origin"] in ISSUE_ORIGINS:  # its worker pauses the task instead
+            return None
         spending = await budgets.read_spending(connection, self.limits.budgets)
         accounts = RULES_OF[retry["origin"]].list_accounts(request.ghost, request.sender, None)
         if spending.find_exhausted(accounts):

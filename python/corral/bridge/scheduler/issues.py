@@ -119,8 +119,7 @@ class IssueScheduler:
         if limits.limit(*Scope):
             spending = await budgets.read_spending(connection, limits)
             if spending.find_exhausted(job.accounts):
-                reset = limits.describe_reset(datetime.now(UTC))
-                await issue_endings.hold_back(connection, task, BUDGET, BUDGET_RETRY, reset)
+                await self._wait_for_budget(connection, task)
                 return []
         [verdict] = await unprompted.admit(connection, [job], self.limits, has_lock=True)
         if verdict.stored or verdict.duplicate:
@@ -128,6 +127,17 @@ class IssueScheduler:
         else:
             await connection.execute(SQL["wait_for_queue"], task.ghost, task.room_id, QUEUE_RETRY)
         return [verdict]
+
+    async def _wait_for_budget(self, connection: Connection, task: IssueTask) -> None:
+        """Hold a task back. A paused one has had its notice."""
+        limits = self.limits.budgets
+        now = datetime.now(UTC)
+        if task.is_paused:
+            _, reset = limits.day_of(now)
+            await connection.execute(SQL["extend_pause"], task.task_id, BUDGET_RETRY, reset)
+        else:
+            note = limits.describe_reset(now)
+            await issue_endings.hold_back(connection, task, BUDGET, BUDGET_RETRY, note)
 
 
 def _build_job(task: IssueTask) -> UnpromptedJob:

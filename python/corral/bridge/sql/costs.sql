@@ -24,8 +24,10 @@ ON CONFLICT (ghost, task) DO UPDATE SET cost = t.cost;
 
 -- name: list_turns
 -- The jobs whose turn runs, or waits for one of $1 to start. An agent's own turn has ended by the
--- time that it has a job, unless an answer continues it.
-SELECT job_id, ghost, bridge_payer(d) AS payer, origin NOT IN ('message', 'issue') AS unprompted,
+-- time that it has a job, unless an answer continues it. It then has the origin of its task.
+SELECT job_id, ghost, bridge_payer(d) AS payer,
+       CASE origin WHEN 'late' THEN bridge_task_origin(ghost, coalesce(cost_task, bridge_first_job(d)))
+                   ELSE origin END AS origin,
        wait_cause = ANY ($1::text[]) AND input_generation = 0 AS is_waiting
   FROM bridge_delegations AS d
  WHERE terminal_at IS NULL AND state = 'awaiting_task' AND budget_stop IS NULL AND canceled_by IS NULL
@@ -48,9 +50,18 @@ SELECT pg_notify('bridge_work', job_id) FROM job;
 
 -- name: list_background
 -- The tasks that have cost something outside a turn within $1.
-SELECT ghost, task, sender, background_at FROM bridge_task_costs
+SELECT ghost, task, sender AS payer, bridge_task_origin(ghost, task) AS origin, background_at
+  FROM bridge_task_costs
  WHERE changed_at > statement_timestamp() - $1::interval
    AND background_at > statement_timestamp() - $1::interval;
+
+-- name: read_origin
+SELECT bridge_task_origin($1, $2);
+
+-- name: list_contexts
+-- The conversations in which agent $1 is known to have worked on the task $2.
+SELECT DISTINCT context_id FROM bridge_delegations AS d
+ WHERE ghost = $1 AND bridge_first_job(d) = $2 AND context_id IS NOT NULL;
 
 -- name: stop_background
 -- Queue the notice $3 that ends the background work of agent $1's task $2.

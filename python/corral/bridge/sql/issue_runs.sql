@@ -8,7 +8,7 @@ SELECT ghost, bool_or(has_running) AS has_running, bool_or(has_due) AS has_due,
                bool_or(state = 'waiting' AND due_at <= statement_timestamp()) AS has_due,
                bool_and(state = 'ended')
                OR bool_or(CASE state WHEN 'running' THEN NOT bridge_has_open_job(task_id)
-                                     WHEN 'waiting' THEN accepted_at < statement_timestamp() - $1::interval
+                                     WHEN 'waiting' THEN coalesce(paused_at, accepted_at) < statement_timestamp() - $1::interval
                                      ELSE false END) AS needs_settling
           FROM bridge_issues WHERE NOT summarised GROUP BY ghost, room_id, owner) AS backlogs
  GROUP BY ghost;
@@ -56,10 +56,28 @@ SELECT i.* FROM bridge_issues AS i JOIN turns USING (owner)
  ORDER BY running, last_start NULLS FIRST, seq LIMIT 1;
 
 -- name: start
-WITH job AS (UPDATE bridge_delegations SET issue = $1, expires = false WHERE job_id = $2)
+-- Give task $1 the job $2. After a pause it keeps its name, under which the runner counts its cap.
+WITH task AS (
+    UPDATE bridge_issues
+       SET state = 'running', job_id = CASE WHEN paused_at IS NULL THEN $2 ELSE job_id END,
+           starts = starts + 1, started_at = statement_timestamp(),
+           wait_cause = NULL, obstacle = NULL, own_wait = NULL, own_wait_until = NULL
+     WHERE task_id = $1 AND state = 'waiting'
+    RETURNING job_id
+)
+UPDATE bridge_delegations AS d SET issue = $1, expires = false, caused_by = nullif(task.job_id, $2)
+  FROM task WHERE d.job_id = $2;
+
+-- name: pause
+-- The running task $1 must wait for $2, until $3. It does so once its job has ended.
 UPDATE bridge_issues
-   SET state = 'running', job_id = $2, starts = starts + 1, started_at = statement_timestamp(),
-       wait_cause = NULL, obstacle = NULL
+   SET own_wait = $2, own_wait_until = $3, paused_at = statement_timestamp(), continues = true
+ WHERE task_id = $1 AND state = 'running'
+RETURNING true;
+
+-- name: extend_pause
+-- The paused task $1 is due again after $2, and expects to wait until $3.
+UPDATE bridge_issues SET due_at = statement_timestamp() + $2::interval, own_wait_until = $3
  WHERE task_id = $1 AND state = 'waiting';
 
 -- name: hold_back
@@ -107,7 +125,9 @@ UPDATE bridge_issues
 
 -- name: reopen
 -- A person's `!retry` continues task $1, unless its issue has another open task.
-UPDATE bridge_issues AS i SET state = 'running', reason = NULL, ended_at = NULL, summarised = false
+UPDATE bridge_issues AS i
+   SET state = 'running', reason = NULL, ended_at = NULL, summarised = false,
+       own_wait = NULL, own_wait_until = NULL
  WHERE task_id = $1 AND state <> 'waiting'
    AND NOT EXISTS (SELECT FROM bridge_issues AS other
                     WHERE (other.ghost, other.repository, other.number) = (i.ghost, i.repository, i.number)
@@ -120,7 +140,7 @@ UPDATE bridge_issues SET pull_number = $2, pull_url = $3 WHERE task_id = $1;
 -- name: list_expired
 SELECT task_id FROM bridge_issues
  WHERE ghost = $1 AND state = 'waiting' AND NOT summarised
-   AND accepted_at < statement_timestamp() - $2::interval;
+   AND coalesce(paused_at, accepted_at) < statement_timestamp() - $2::interval;
 
 -- name: summarise
 -- Mark and return the tasks of agent $1 whose owner has no open one left in their room.

@@ -39,6 +39,13 @@ RETURNING *;
 -- The scheduler ends these once they have no open job, instead of letting them wait again.
 UPDATE bridge_issues SET reason = 'stopped' WHERE task_id = ANY ($1::text[]) AND state = 'running';
 
+-- name: record_stops
+-- Those of the tasks $1 that were paused may have a pull request, and no job whose stop ends its follow-ups.
+INSERT INTO bridge_stopped_tasks (ghost, task)
+SELECT ghost, job_id FROM bridge_issues
+ WHERE task_id = ANY ($1::text[]) AND state <> 'ended' AND paused_at IS NOT NULL
+ON CONFLICT (ghost, task) DO UPDATE SET stopped_at = excluded.stopped_at;
+
 -- name: list_open
 -- The open tasks of owner $2 in room $1.
 SELECT * FROM bridge_issues WHERE room_id = $1 AND owner = $2 AND state <> 'ended' ORDER BY seq;

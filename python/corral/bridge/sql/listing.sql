@@ -112,7 +112,7 @@ SELECT (extract(epoch FROM start) * 1000)::bigint AS start_ms, state, requests,
 -- Issue tasks that wait, and so have no open job. It stands alone, with the columns of `page`.
 -- $1 sender, $2 room, $3 agent, $4 since, $5 until, $6 the position to start before, $7 limit
 SELECT seq AS position, task_id AS id, 'issue' AS origin, number::text AS origin_name, owner AS sender,
-       room_id AS room, ghost AS agent, 'queued' AS state, coalesce(wait_cause, state) AS reason,
+       room_id AS room, ghost AS agent, 'queued' AS state, coalesce(own_wait, wait_cause, state) AS reason,
        false AS attention, NULL AS event_id, NULL AS task_id, NULL AS ended_ms, NULL AS expires_ms,
        floor(extract(epoch FROM accepted_at) * 1000)::bigint AS at_ms
   FROM bridge_issues

@@ -3,52 +3,67 @@
 import asyncio
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from functools import partial
-from typing import Final
 
 from corral.bridge import ports
-from corral.bridge.chat import pull_texts
+from corral.bridge.chat import budget_texts, pull_texts
 from corral.bridge.domain import Origin, Reason
 from corral.bridge.ledger.jobs import Change
 from corral.bridge.ledger.lease import failure_details, failure_facts
-from corral.bridge.worker import budget_check, cancellations, send_event
+from corral.bridge.worker import budget_check, cancellations, issue_pauses, send_event
 from corral.bridge.worker.context import JobRun
 from corral.bridge.worker.usage_limits import format_when
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
 from corral.core.wire.status_facts import NO_FAILURE, Failure
 
-_BUDGET_NAMES: Final[dict[str, str]] = {
-    Reason.AGENT_BUDGET: "This agent's daily budget",
-    Reason.SENDER_BUDGET: "The daily budget of this sender",
-}
-
 
 async def commit_stop(run: JobRun, view: ports.TaskView, together: Sequence[Change]) -> None:
     job = run.job
-    commit = partial(run.commit_result, context_id=view.context_id or None, task_id=view.task_id)
+    reason = Reason(job.budget_stop or "")
     if not view.is_unstarted:
-        changes = [failure_facts(Failure(kind=Kind.BUDGET)), failure_details(None, retryable=True)]
-        text = await _describe_stop(run, view)
-        await commit(Reason.RUN_FAILED, text=text, together=[*together, *changes])
+        await _commit_started(run, view, reason, together)
     elif job.origin is Origin.PULL:
         notice = job.pull_notice or send_event.reply_place(run).header
         text = join_paragraphs(notice, pull_texts.OVER_BUDGET)
-        await commit(Reason.ANSWERED, text=text, together=together)
+        await run.commit_result(
+            Reason.ANSWERED,
+            text=text,
+            together=together,
+            context_id=view.context_id or None,
+            task_id=view.task_id,
+        )
     else:
-        await budget_check.commit_refusal(run, Reason(job.budget_stop or ""), together)
+        await budget_check.commit_refusal(run, reason, together)
 
 
-async def _describe_stop(run: JobRun, view: ports.TaskView) -> str:
+async def _commit_started(
+    run: JobRun, view: ports.TaskView, reason: Reason, together: Sequence[Change]
+) -> None:
+    """Report a turn that was running. An issue task is paused, and any other waits for `!retry`."""
+    _, actions = (view.failure or NO_FAILURE).split_work(view.actions)
+    work = join_paragraphs(actions, cancellations.describe_leftovers(view))
+    if await issue_pauses.pause_task(
+        run, reason, work=work, together=together, task_id=view.task_id
+    ):
+        return
+    changes = [failure_facts(Failure(kind=Kind.BUDGET)), failure_details(None, retryable=True)]
+    await run.commit_result(
+        Reason.RUN_FAILED,
+        text=join_paragraphs(await _describe_stop(run, reason), work),
+        together=[*together, *changes],
+        context_id=view.context_id or None,
+        task_id=view.task_id,
+    )
+
+
+async def _describe_stop(run: JobRun, reason: Reason) -> str:
     budgets = run.policy.limits.budgets
     now = datetime.now(UTC)
-    name = _BUDGET_NAMES.get(run.job.budget_stop or "", "A daily budget")
-    cause = f"{name} is used up, so I stopped. {budgets.describe_reset(now)}"
+    cause = f"{budget_texts.describe_cause(reason)}, so I stopped. {budgets.describe_reset(now)}"
     offer = ""
     limits = await run.read_schedule_limits()
     if run.job.may_be_retried and limits.per_user_max:
         _, reset = budgets.day_of(now)
         when = await asyncio.to_thread(format_when, reset, limits.time_zone)
         offer = f"To continue then, send `!retry {when}`."
-    _, actions = (view.failure or NO_FAILURE).split_work(view.actions)
-    return join_paragraphs(cause, offer, actions, cancellations.describe_leftovers(view))
+    return join_paragraphs(cause, offer)

@@ -87,7 +87,9 @@ async def commit_obstacle(
     code = OBSTACLE_PREFIX + obstacle
     commit = partial(run.commit_result, code=code, together=together, task_id=task_id)
     if obstacle not in PASSING_OBSTACLES:
-        text = issue_texts.format_obstacle(Obstacle(obstacle), job.origin_name or "")
+        text = issue_texts.format_obstacle(
+            Obstacle(obstacle), job.origin_name or "", was_paused=job.caused_by is not None
+        )
         await commit(Reason.ANSWERED, text=text)
     elif job.canceled_by:
         await commit(Reason.CANCELED)

@@ -57,6 +57,10 @@ async def wait_for_spent(chat, amount):
     await chat.wait_for_row(f"SELECT ({SPENT}) = $1", amount)
 
 
+async def enforce_budgets(chat):
+    await chat.bridge._coordinator._enforce_budgets()
+
+
 async def start_in_rooms(chat, *texts, sender=ALICE):
     rooms = [f"!{text.split()[-1]}:example.org" for text in texts]
     for room, text in zip(rooms, texts, strict=True):
@@ -136,12 +140,57 @@ async def test_a_task_in_the_agents_queue_does_not_start_after_its_budget(chat, 
 async def test_a_run_that_a_budget_stops_is_no_failure_of_its_schedule(chat, shown):
     shown["a"] = {"micros": 1_000_000}
     await start(chat, agent_budget={"cost": 1})
-    await chat.write("!schedule every 1h task inf a", room=DIRECT)
-    await chat.wait_for_row("SELECT count(*) FROM bridge_schedules")
-    await chat.ledger.execute("UPDATE bridge_schedules SET next_at = now(), wake_at = now()")
+    await run_schedule(chat, "task inf a")
     await chat.wait_for_post(STOPPED, DIRECT)
     await chat.wait_for_row("SELECT last_reason FROM bridge_schedules")
     assert await chat.ledger.fetchval("SELECT failures FROM bridge_schedules") == 0
+
+
+async def run_schedule(chat, text):
+    await chat.write(f"!schedule every 1h {text}", room=DIRECT)
+    await chat.wait_for_row("SELECT count(*) FROM bridge_schedules")
+    await chat.ledger.execute("UPDATE bridge_schedules SET next_at = now(), wake_at = now()")
+
+
+@quick
+@pytest.mark.parametrize(
+    ("micros", "budget"),
+    [(1_000_000, "this agent's daily budget"), (800_000, "share of the daily budget")],
+)
+async def test_the_unprompted_budget_stops_a_schedule_and_no_request(chat, shown, micros, budget):
+    await start(chat, unprompted_budget={"cost": 1})
+    shown["b"] = {"micros": 5_000_000}
+    await start_in_rooms(chat, "task inf b")
+    await wait_for_spent(chat, 5)
+    shown["a"] = {"micros": 700_000}
+    await run_schedule(chat, "task inf a")
+    await wait_for_spent(chat, 5.7)
+    await enforce_budgets(chat)
+    assert not await chat.ledger.fetchval("SELECT count(budget_stop) FROM bridge_delegations")
+    shown["a"] = {"micros": micros}
+    await chat.wait_for_post(f"{budget} is used up, so I stopped", DIRECT)
+    assert chat.agent.cancels == ["task-2"]
+
+
+@quick
+async def test_the_unprompted_budget_stops_only_the_background_work_of_a_schedule(chat, stops):
+    chat.agent.card_answer = replace(chat.agent.card_answer, chat=True)
+    await start(chat, unprompted_budget={"cost": 1})
+    await run_schedule(chat, "task 0 a")
+    await chat.wait_for_row("SELECT terminal_at FROM bridge_delegations")
+    await report_cost(chat, 1_000_000)
+    await chat.wait_for_post("A daily budget is used up", DIRECT)
+    assert stops == [("scout", Action.STOP_TASK)]
+
+
+async def test_a_requests_own_turn_is_spared_after_its_job_is_purged(chat, shown):
+    shown["a"] = {"micros": 100_000}
+    await start(chat, unprompted_budget={"cost": 1})
+    await chat.ask("task 0 a", room=DIRECT)
+    await report_cost(chat, 2_000_000)
+    await chat.ledger.execute("DELETE FROM bridge_delegations")
+    await enforce_budgets(chat)
+    assert await chat.ledger.fetchval("SELECT background_at FROM bridge_task_costs")
 
 
 async def test_a_job_that_waited_for_an_offline_agent_is_checked_again(chat, shown):

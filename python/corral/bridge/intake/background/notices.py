@@ -78,6 +78,8 @@ class WorkNotices:
         found = await self.queries.list_conversations(row["room_id"], ghost)
         if row["kind"] in (NoticeKind.END_LOOPS, NoticeKind.OVER_BUDGET):
             found = [one for one in found if one.key == row["context_key"]]
+        if row["kind"] == NoticeKind.OVER_BUDGET:
+            found = await self._select_for_task(row, found)
         if row["kind"] == NoticeKind.END_LOOPS:
             found = [one for one in found if not one.is_isolated]
         if row["kind"] == NoticeKind.NOTHING_TO_CANCEL:
@@ -85,6 +87,16 @@ class WorkNotices:
         if row["kind"] == NoticeKind.ACCESS_LOST:
             found = await self._add_pull_conversations(row, found)
         return [one for one in found if one.ghost in self.names]
+
+    async def _select_for_task(self, row: Row, of_chat: list[Conversation]) -> list[Conversation]:
+        """Return the conversation of the notice's task if it is known, and otherwise all.
+
+        The chat's others, such as an issue task's, may be under budgets that are not used up.
+        """
+        task = (row["ghost"], row["first_job"])
+        rows = await self.queries.ledger.fetch(costs.SQL["list_contexts"], *task)
+        context_ids = {known["context_id"] for known in rows}
+        return [one for one in of_chat if one.context_id in context_ids] or of_chat
 
     async def _add_pull_conversations(
         self, row: Row, recent: list[Conversation]
@@ -106,7 +118,7 @@ class WorkNotices:
         if row["kind"] == NoticeKind.RETRY_DROPPED:
             return await self._release_task(row, conversations)
         is_new = row["kind"] == NoticeKind.END_LOOPS
-        action = _ACTIONS.get(row["kind"], Action.STOP)
+        action = await self._choose_action(row)
         report = await self._send_stop(row, action, conversations, everyone=is_new)
         if report.is_pending and action is Action.STOP_TASK:
             await self._report_silence(row)
@@ -126,6 +138,14 @@ class WorkNotices:
             await costs.report_background_stop(self.queries.ledger, row, stopped.context_id, text)
             return None
         return text
+
+    async def _choose_action(self, row: Row) -> Action:
+        """A budget's stop of an unprompted task spares what its owner has requested in the chat."""
+        if row["kind"] != NoticeKind.OVER_BUDGET:
+            return _ACTIONS.get(row["kind"], Action.STOP)
+        if await costs.is_unprompted_task(self.queries.ledger, row["ghost"], row["first_job"]):
+            return Action.STOP_TASK
+        return Action.STOP
 
     async def _release_task(self, row: Row, conversations: list[Conversation]) -> Problem | None:
         """A query that names a task tells the runner that no retry of it will come."""

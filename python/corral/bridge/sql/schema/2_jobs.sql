@@ -151,7 +151,7 @@ CREATE TABLE bridge_delegations (
     retry_history      text[]      NOT NULL DEFAULT '{}',  -- their causes: `retry_policy.Event`
 
     -- Its task, and the messages behind that; see sql/dependents.sql
-    caused_by          text,  -- of an agent's own turn and its retries: the first job of their task
+    caused_by          text,  -- of an own turn, a start after a pause, and their retries: their task's first job
     holds_queue        boolean     NOT NULL DEFAULT false,  -- they are deferred if it ends unfinished
     queued_behind      text,  -- the last job behind which it was deferred
     follows_retry      boolean     NOT NULL DEFAULT false,  -- it ended unsent; that job's retry repeats it

@@ -111,6 +111,7 @@ CREATE TABLE bridge_task_costs (
     context_key   text,
 
     issue text,  -- in bridge_issues; a person's reply to that task has a row of its own
+    origin text,  -- of its first job
 
     PRIMARY KEY (ghost, task)
 ) WITH (fillfactor = 70);
@@ -119,13 +120,22 @@ CREATE INDEX bridge_task_costs_by_age ON bridge_task_costs (changed_at);
 
 -- An older bridge adds to it too, so that nothing is charged again after a rollback and an upgrade.
 CREATE FUNCTION bridge_add_task_cost() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    paying_task text := coalesce(NEW.cost_task, bridge_first_job(NEW));
 BEGIN
-    INSERT INTO bridge_task_costs AS t (ghost, task, cost, issue)
-    VALUES (NEW.ghost, coalesce(NEW.cost_task, bridge_first_job(NEW)), NEW.cost - OLD.cost, NEW.issue)
+    INSERT INTO bridge_task_costs AS t (ghost, task, cost, issue, origin)
+    VALUES (NEW.ghost, paying_task, NEW.cost - OLD.cost, NEW.issue,
+            (SELECT origin FROM bridge_delegations WHERE job_id = paying_task))
     ON CONFLICT (ghost, task) DO UPDATE
        SET cost = t.cost + excluded.cost, issue = coalesce(t.issue, excluded.issue),
-           changed_at = statement_timestamp();
+           origin = coalesce(t.origin, excluded.origin), changed_at = statement_timestamp();
     RETURN NULL;
 END $$;
 CREATE TRIGGER bridge_add_task_cost AFTER UPDATE OF cost ON bridge_delegations FOR EACH ROW
     WHEN (NEW.cost > OLD.cost) EXECUTE FUNCTION bridge_add_task_cost();
+
+-- What began a task, or NULL if that is unknown. Its background work can outlast its first job's row.
+CREATE FUNCTION bridge_task_origin(ghost text, task text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT coalesce((SELECT d.origin FROM bridge_delegations AS d WHERE d.job_id = $2),
+                    (SELECT t.origin FROM bridge_task_costs AS t WHERE t.ghost = $1 AND t.task = $2))
+$$;

@@ -21,13 +21,13 @@ CREATE TABLE bridge_issues (
     plain        boolean     NOT NULL,
     context_key  text        NOT NULL,  -- the chat's, with context_id as its branch
     context_id   text        NOT NULL,
-    continues    boolean     NOT NULL,  -- that conversation is a stopped task's
+    continues    boolean     NOT NULL,  -- that conversation is a stopped task's, or this one was paused
 
     state        text        NOT NULL DEFAULT 'waiting' CHECK (state IN ('waiting', 'running', 'ended')),
     wait_cause   text,  -- budget, no_clone or no_forge; NULL: it waits for its turn
     due_at       timestamptz NOT NULL DEFAULT statement_timestamp(),  -- for the next start
-    starts       integer     NOT NULL DEFAULT 0,  -- all but the last came back without a model call
-    job_id       text,  -- of the last start, which names it in bridge_task_costs
+    starts       integer     NOT NULL DEFAULT 0,  -- all but the last were paused, or called no model
+    job_id       text,  -- of the last start before any pause; names it in bridge_task_costs
     started_at   timestamptz,
 
     -- Outcome
@@ -37,6 +37,11 @@ CREATE TABLE bridge_issues (
     pull_url     text,
     ended_at     timestamptz,
     summarised   boolean     NOT NULL DEFAULT false,
+
+    -- What it waits for by itself. `wait_cause` is what it shares with the tasks around it.
+    own_wait       text,  -- budget: that has stopped its turn
+    own_wait_until timestamptz,  -- when that is expected to pass
+    paused_at      timestamptz,  -- the last time; if set, each start goes on with work that was begun
 
     CHECK ((state = 'ended') = (ended_at IS NOT NULL AND reason IS NOT NULL))
 );
