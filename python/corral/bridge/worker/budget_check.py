@@ -35,7 +35,7 @@ async def _find_exhausted_without_run(run: JobRun, accounts: Collection[Account]
 
 
 async def commit_refusal(run: JobRun, reason: Reason, together: Sequence[Change] = ()) -> None:
-    """End a job that has left the queue, but has not started. An issue task waits again."""
+    """End a job that has left the queue, but has not started. An issue task waits or is paused."""
     job = run.job
     if job.starts_issue:
         await issue_tasks.commit_obstacle(run, BUDGET, together)

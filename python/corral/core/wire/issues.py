@@ -74,7 +74,7 @@ class Assignment:
     digest: str = ""  # if set, the task starts only while the issue still has it
     by_label: bool = False  # it has a follow-up turn's rights, and starts only with its label
     starts: bool = False  # this message begins the task, and is neither a retry nor a reply
-    continues: bool = False  # it begins again, in the conversation of a task that was stopped
+    continues: bool = False  # it begins again, in the conversation of a stopped or paused task
     handed_over_s: int = 0
 
 
