@@ -66,8 +66,8 @@ let
     structlog = "26.1.0";
     tinytag = "2.3.2";
     tomlkit = "0.14.0";
-    typing-extensions = "4.15.0";
-    typing-inspection = "0.4.2";
+    typing-extensions = "4.16.0";
+    typing-inspection = "0.4.4";
     uvicorn = "0.40.0";
     wcwidth = "0.6.0";
     yarl = "1.23.0";
