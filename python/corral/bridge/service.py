@@ -63,6 +63,7 @@ from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.issues import IssueScheduler
 from corral.bridge.scheduler.left_chats import LeftChats
 from corral.bridge.scheduler.loop import Scheduler
+from corral.bridge.scheduler.pull_checks import PullChecker
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks.deliveries import load_hooks
 from corral.bridge.webhooks.rooms import HookRooms
@@ -338,8 +339,15 @@ class Bridge:
             loops.append(lambda: left.run(active))
         return loops
 
-    def _build_issue_scheduler(self, notices: RoomNotices, agents: HttpAgents) -> Loop:
+    def _build_issue_scheduler(
+        self, notices: RoomNotices, agents: HttpAgents, checker: PullChecker
+    ) -> Loop:
         settings = self.settings
+
+        def wake_senders() -> None:
+            notices.wake.set()
+            checker.wake.set()
+
         scheduler = IssueScheduler(
             ledger=notices.ledger,
             agents=agents,
@@ -347,7 +355,7 @@ class Bridge:
             limits=settings.limits,
             concurrency=settings.concurrency,
             order_per_conversation=settings.order == "conversation",
-            noticed=notices.wake.set,
+            noticed=wake_senders,
         )
         return lambda: scheduler.run(self.replica.active)
 
@@ -451,7 +459,9 @@ class Bridge:
         else:
             loops += self._build_catch_up(rooms, intake, joining)
         loops += self._build_scheduler(notices, addressing, admission)
-        loops.append(self._build_issue_scheduler(notices, agents))
+        checker = PullChecker(queries, settings.agents)
+        loops.append(self._build_issue_scheduler(notices, agents, checker))
+        loops.append(lambda: checker.run(active))
         loops += self._build_watchers(notices, intake)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))

@@ -12,7 +12,7 @@ from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RETRYABLE, Reason
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger import issue_texts, issues
+from corral.bridge.ledger import issue_texts, issues, pull_checks
 from corral.bridge.ledger.issue_runs import OBSTACLE_PREFIX, PASSING_OBSTACLES, SQL
 from corral.bridge.ledger.issues import Ending, IssueTask
 from corral.core.failures.kinds import Kind
@@ -33,6 +33,7 @@ async def settle_tasks(connection: Connection, ghost: str) -> None:
     for tasks in _group_by_chat(ended):
         text = issue_texts.format_expired(tasks)
         await _add_notice(connection, tasks, f"expired {tasks[0].task_id}", text)
+    await pull_checks.mark_due(connection, ghost)
     await _summarise(connection, ghost)
 
 

@@ -9,6 +9,7 @@ from corral.bridge.budgets import format_time
 from corral.bridge.domain import Reason
 from corral.bridge.ledger.issue_runs import BUDGET
 from corral.bridge.ledger.issues import Ending, IssueTask
+from corral.bridge.ledger.pull_checks import UNKNOWN_OUTCOMES, PullCheck, is_pull_unknown
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
 from corral.core.wire.issues import Obstacle
@@ -80,7 +81,9 @@ def format_obstacle(obstacle: Obstacle, number: str, *, was_paused: bool) -> str
 
 
 def describe_outcome(task: IssueTask) -> str:
-    """Name an ended task's pull request, or say why there is none."""
+    """Name an ended task's pull request, or say why there is none, or that this is unknown."""
+    if is_pull_unknown(task):
+        return "its outcome is unknown, and it may have a pull request"
     reason = task.reason or ""
     ending = _ENDINGS.get(reason, "it failed")
     if reason in _OBSTACLES and task.paused_at:
@@ -92,7 +95,11 @@ def describe_outcome(task: IssueTask) -> str:
     name = f"pull request {task.pull_number}"
     if _URL.fullmatch(task.pull_url or ""):
         name = f"[{name}]({task.pull_url})"
-    return name if reason == Reason.ANSWERED else f"{name}, but unfinished: {ending}"
+    if reason == Reason.ANSWERED:
+        return name
+    if reason in UNKNOWN_OUTCOMES or task.pull_check == PullCheck.FOUND:
+        return f"{name}, but it is unknown whether the task has finished"
+    return f"{name}, but unfinished: {ending}"
 
 
 def describe_wait(task: IssueTask, now: datetime, time_zone: str = "UTC") -> str:
@@ -120,10 +127,9 @@ def format_expired(tasks: Sequence[IssueTask]) -> str:
 
 def format_summary(tasks: Sequence[IssueTask], cost: str) -> str:
     """List those without a pull request first. `cost` is empty if none was reported."""
-    opened = sum(1 for task in tasks if task.pull_number)
     head = "Your issue task has ended."
     if len(tasks) > 1:
-        head = f"All {len(tasks)} issue tasks have ended, {opened} with a pull request."
+        head = f"All {len(tasks)} issue tasks have ended, {_count_pulls(tasks)}."
     if cost:
         head = f"{head} Cost: {cost}."
     ordered = sorted(tasks, key=lambda task: bool(task.pull_number))
@@ -131,3 +137,13 @@ def format_summary(tasks: Sequence[IssueTask], cost: str) -> str:
     if len(lines) > SUMMARY_LINES_MAX:
         lines[SUMMARY_LINES_MAX:] = [f"- and {len(lines) - SUMMARY_LINES_MAX} more"]
     return join_paragraphs(head, "\n".join(lines))
+
+
+def _count_pulls(tasks: Sequence[IssueTask]) -> str:
+    opened = sum(1 for task in tasks if task.pull_number)
+    unknown = sum(1 for task in tasks if is_pull_unknown(task))
+    if not unknown:
+        return f"{opened} with a pull request"
+    if not opened:
+        return f"{unknown} with an unknown outcome"
+    return f"{opened} with a pull request and {unknown} with an unknown outcome"

@@ -71,6 +71,7 @@ class IssueTask:
     reason: str | None
     pull_number: int | None
     pull_url: str | None
+    pull_check: str | None
     own_wait: str | None
     own_wait_until: datetime | None
     paused_at: datetime | None

@@ -127,7 +127,7 @@ UPDATE bridge_issues
 -- A person's `!retry` continues task $1, unless its issue has another open task.
 UPDATE bridge_issues AS i
    SET state = 'running', reason = NULL, ended_at = NULL, summarised = false,
-       own_wait = NULL, own_wait_until = NULL
+       own_wait = NULL, own_wait_until = NULL, pull_check = NULL
  WHERE task_id = $1 AND state <> 'waiting'
    AND NOT EXISTS (SELECT FROM bridge_issues AS other
                     WHERE (other.ghost, other.repository, other.number) = (i.ghost, i.repository, i.number)
@@ -143,12 +143,13 @@ SELECT task_id FROM bridge_issues
    AND coalesce(paused_at, accepted_at) < statement_timestamp() - $2::interval;
 
 -- name: summarise
--- Mark and return the tasks of agent $1 whose owner has no open one left in their room.
+-- Mark and return the tasks of agent $1 whose owner has no open one left in their room, and
+-- none whose pull request is being looked for.
 WITH marked AS (
     UPDATE bridge_issues SET summarised = true
      WHERE ghost = $1 AND NOT summarised AND (room_id, owner) IN (
                SELECT room_id, owner FROM bridge_issues WHERE ghost = $1 AND NOT summarised
-                GROUP BY room_id, owner HAVING bool_and(state = 'ended'))
+                GROUP BY room_id, owner HAVING bool_and(state = 'ended' AND pull_check IS DISTINCT FROM 'due'))
     RETURNING *
 )
 SELECT i.*, coalesce(t.cost, 0) AS cost, t.has_unpriced IS TRUE AS has_unpriced

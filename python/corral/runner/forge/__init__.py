@@ -37,7 +37,8 @@ In the runner:
 
     push_reports        ends each message with a line about its pushes, worded by `push_texts`
     issue_results       names an issue task's pull request among its results' facts
-    lookups             asks the forge for that line, through the child process `lookup_main`
+    pull_search         asks the forge for it if no result has, through `pull_search_main`
+    lookups             asks it for the line about pushes, through the child process `lookup_main`
 
 A pull request's state takes the same path for every reader, including `runner.follow`:
 `fact_readers` calls the `api`, which returns `facts`. `status` makes one status of them, and

@@ -1,7 +1,8 @@
-"""A turn that tells the bridge about some issues of a chat's project."""
+"""A turn that tells the bridge about some issues, or about their tasks' pull requests."""
 
 from collections.abc import Awaitable, Callable
 
+from corral.core.wire.issue_pulls import PullReport
 from corral.core.wire.issues import Report
 from corral.runner.protocol.messages import RunOutcome, RunResult
 from corral.runner.replies.outcome import notice
@@ -11,7 +12,9 @@ from corral.runner.runs.base_run import TaskRun
 class IssuesRun(TaskRun):
     """It claims no conversation, and starts no agent."""
 
-    def __init__(self, ask: Callable[[], Awaitable[Report]], on_over: Callable[[], None]) -> None:
+    def __init__(
+        self, ask: Callable[[], Awaitable[Report | PullReport]], on_over: Callable[[], None]
+    ) -> None:
         super().__init__(on_over)
         self._ask = ask
         self._report = ""

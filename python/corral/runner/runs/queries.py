@@ -4,9 +4,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from corral.core.wire import issues, pulls, work
+from corral.core.wire import issue_pulls, issues, pulls, work
 from corral.runner.acp.pool import Pool
 from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.protocol.names import session_id
 
 # A runner loads each of these only if it needs it.
 if TYPE_CHECKING:
@@ -34,6 +35,16 @@ def start_query(
         pool.issues.share_home(first, channel.find_place(request.origin.place))
         report = partial(pool.issues.report, location.project, choose_home(), numbers)
         return IssuesRun(report, on_over)
+    pull_query = issue_pulls.decode_query(request.prompt.decode(errors="replace"))
+    if pull_query and request.origin.conversations:
+        from corral.runner.forge.pull_search import find_pulls
+        from corral.runner.runs.issues_run import IssuesRun
+
+        channels = [
+            pool.find_channel(session_id(pool.agent, request.source, name.encode()))
+            for name in request.origin.conversations
+        ]
+        return IssuesRun(partial(find_pulls, pool.plan, pool.git, pull_query, channels), on_over)
     query = work.decode_query(request.prompt)
     if query is None or not request.origin.conversations:
         return None

@@ -7,12 +7,13 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.intake import room_notices
-from corral.bridge.ledger import issue_texts, issues, unprompted
+from corral.bridge.ledger import issue_texts, issues, restores, unprompted
 from corral.bridge.ledger.issue_runs import Load
 from corral.bridge.ledger.issues import Acceptance, Ending, IssueRequest
 from corral.bridge.scheduler import issues as scheduler
-from corral.bridge.scheduler import loop
+from corral.bridge.scheduler import loop, pull_checks
 from corral.core.chat.commands import AgentKind
+from corral.core.wire import issue_pulls
 from corral.core.wire.costs import TaskCost
 from corral.core.wire.issues import Obstacle, Result
 from tests.contract.bridge.ledger.chat import CAROL, DIRECT
@@ -30,11 +31,15 @@ FOREVER = "task inf done"
 
 
 class Backlog:
-    """Plays the runner. `scripts` has each issue's test prompt or obstacle."""
+    """Plays the runner. `scripts` has each issue's test prompt or obstacle.
+
+    `on_forge` has the number of each issue's pull request there, or None if the forge does not say.
+    """
 
     def __init__(self, chat):
         self.chat = chat
         self.scripts = {}
+        self.on_forge = {}
         self.sent = []
         self.passes = 0
         self._sources = itertools.count()
@@ -48,7 +53,16 @@ class Backlog:
             "agent", "1.0", chat=True, declared_kind=AgentKind.ACP, issue_processes=processes
         )
 
+    def _search_forge(self, query):
+        numbers = {sent.context_id: sent.chat.issue.number for sent in self.sent}
+        pulls = [self.on_forge.get(numbers.get(name), 0) for name in query.chat.conversations]
+        results = [None if pull is None else Result(pull_number=pull) for pull in pulls]
+        report = issue_pulls.PullReport(results).encode()
+        return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report))
+
     async def _receive(self, sent):
+        if issue_pulls.decode_query(sent.text):
+            return self._search_forge(sent)
         if not (sent.chat and sent.chat.issue):
             return await self._send(sent)
         self.sent.append(sent)
@@ -142,6 +156,52 @@ async def test_each_issue_has_one_quiet_result_and_all_have_one_summary(chat, ba
     assert not first.chat.unprompted
     assert len({sent.context_id for sent in backlog.sent}) == 3
     assert not await chat.ledger.fetchval("SELECT count(instructions) FROM bridge_issues")
+
+
+@quick
+async def test_after_a_restore_only_the_forge_proves_that_there_is_no_pull_request(
+    chat, backlog, monkeypatch
+):
+    monkeypatch.setattr(pull_checks, "RETRY_S", 0)
+    backlog.scripts = {1: FOREVER, 2: FOREVER, 3: FOREVER, 4: Obstacle.HAS_PULL}
+    backlog.on_forge = {1: 101, 2: 0, 3: None, 4: 104}
+    backlog.set_processes(4)
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, 2, 3, 4)
+    await chat.wait_for_row("SELECT count(task_id) = 3 FROM bridge_delegations")
+    await chat.stop()
+    await chat.ledger.execute(restores.SQL["record"])
+
+    async def lose_task(_agent, _task_id):
+        return ports.TaskGone("a2a_task_not_found")
+
+    chat.agent.get = lose_task
+    await chat.start(**SETTINGS)
+    await backlog.settle()
+    (summary,) = backlog.list_posts("issue tasks have ended")
+    head, _, *lines = summary["body"].splitlines()
+    assert "ended, 2 with a pull request and 1 with an unknown outcome." in head
+    assert lines == [
+        "- Issue 2: no pull request: its outcome is unknown",
+        "- Issue 3: its outcome is unknown, and it may have a pull request",
+        "- Issue 1: pull request 101, but it is unknown whether the task has finished",
+        "- Issue 4: pull request 104, but it is unknown whether the task has finished",
+    ]
+
+
+async def test_a_lost_result_stays_unknown_if_the_agent_is_offline(chat, backlog, monkeypatch):
+    async def lose_task(_agent, _task_id):
+        return ports.TaskGone("a2a_task_not_found")
+
+    monkeypatch.setattr(pull_checks, "TIMEOUT_S", 0.05)
+    backlog.scripts = {1: FOREVER, 2: FOREVER}
+    backlog._search_forge = lambda _: ports.NotSent("a2a_connect")
+    chat.agent.get = lose_task
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, 2)
+    await backlog.settle()
+    assert backlog.list_posts("All 2 issue tasks have ended, 2 with an unknown outcome.")
+    assert not backlog.list_posts("no pull request")
 
 
 async def test_an_open_task_or_a_full_backlog_takes_no_issue(chat, backlog, monkeypatch):

@@ -2,16 +2,20 @@
 
 import pytest
 
-from corral.core.wire import issues
+from corral.core.wire import issue_pulls, issues
 from corral.core.wire.chats import Chat as Origin
 from corral.core.wire.issues import Assignment, IssueState, Obstacle
 from corral.core.wire.steering import STEER_ID
-from corral.runner.forge import lookups
+from corral.runner.forge import lookups, pull_search
 from corral.runner.forge.conversations import read_home
 from corral.runner.issues import tasks
+from corral.runner.projects.lineage import name_branch
 from corral.runner.protocol.messages import QUESTIONS_OPEN
+from corral.runner.protocol.names import session_id
 from corral.runner.storage.directories import Channel
 from tests.contract.agents import create_repository
+from tests.harness.forge.mock_server import MockPull
+from tests.unit.runner.runner_host import AGENT
 from tests.unit.runner.turns import test_handoff
 from tests.unit.runner.turns.test_follow_ups import COWBOY, WORK, Chat
 from tests.unit.runner.turns.test_homes import message
@@ -113,6 +117,35 @@ async def test_a_task_looks_again_before_it_calls_the_model(backlog, mock):
     assert not list(backlog.runner.channels.glob("checkouts-*/a2a/*"))
     mock.issues[2].body = "Ten per cent."
     assert await backlog.find_obstacle(2, digest=entry.digest) is None
+
+
+async def test_the_forge_names_the_pull_requests_of_tasks_without_a_record(
+    backlog, mock, monkeypatch
+):
+    async def find(*names, repository=backlog.repository):
+        query = issue_pulls.PullQuery("shop", repository).encode()
+        chat = Origin(steer=True, conversations=names).encode().encode()
+        reply = await backlog.runner.say(query, approval=STEER_ID, chat=chat, session="query")
+        results = issue_pulls.decode_report(reply, len(names)).results
+        return [result and result.pull_number for result in results]
+
+    def name_stem(name):
+        session = session_id(AGENT, "a2a", name.encode())
+        return name_branch(Channel(backlog.runner.channels, session))
+
+    monkeypatch.setattr(pull_search, "FORGE_TIMEOUT_S", 60)
+    _, facts = await backlog.send(1, f"sh {OPEN}", session=session_id(AGENT, "a2a", b"ran"))
+    assert mock.get_pull(facts.pull_number).branch == name_stem("ran")
+    branches = {11: f"{name_stem('named')}-cart", 12: name_stem("merged"), 13: name_stem("forked")}
+    for number, branch in branches.items():
+        mock.add_commit(branch)
+        mock.pulls.append(MockPull(number, branch, "main", "A title", "", is_fork=number == 13))
+    mock.end_pull(12, "merged")
+    found = await find("ran", "named", "merged", "forked", "idle")
+    assert found == [facts.pull_number, 11, 12, 0, 0]
+    assert await find("ran", repository="other") == [None]
+    mock.token = "replaced"
+    assert await find("ran", "idle") == [None, None]
 
 
 async def test_a_refused_token_starts_nothing(backlog, mock):

@@ -35,6 +35,7 @@ CREATE TABLE bridge_issues (
     reason       text,  -- a `ledger.issues.Ending`, an obstacle, a failure's kind, or its job's reason
     pull_number  integer,
     pull_url     text,
+    pull_check   text,  -- a `ledger.pull_checks.PullCheck`, if the forge must be asked for one
     ended_at     timestamptz,
     summarised   boolean     NOT NULL DEFAULT false,
 

@@ -1,0 +1,63 @@
+"""The query with which the bridge has a runner look for issue tasks' pull requests. No I/O.
+
+It is the text of a steering message, whose chat has the tasks' `conversations`.
+"""
+
+import json
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from typing import Final
+
+from corral.core.wire import issues
+
+QUERY: Final = f"{issues.QUERY}-pulls"
+
+
+@dataclass(frozen=True, slots=True)
+class PullQuery:
+    """The project and repository of the tasks, as in their `issues.Assignment`."""
+
+    project: str
+    repository: str
+
+    def encode(self) -> str:
+        return f"{QUERY} {json.dumps(asdict(self))}"
+
+
+@dataclass(frozen=True, slots=True)
+class PullReport:
+    """A result for each conversation, in the query's order.
+
+    Its `pull_number` is 0 if the forge has no pull request of it. None: the forge did not say.
+    """
+
+    results: Sequence[issues.Result | None]
+
+    def encode(self) -> str:
+        return json.dumps([asdict(result) if result else None for result in self.results])
+
+
+def decode_query(text: str) -> PullQuery | None:
+    """Return None unless all of the text is a query."""
+    command, _, arguments = text.partition(" ")
+    if command != QUERY:
+        return None
+    match _parse(arguments):
+        case {"project": str(project), "repository": str(repository)}:
+            return PullQuery(project, repository)
+    return None
+
+
+def decode_report(text: str, count: int) -> PullReport | None:
+    """Return None unless the text is a report on `count` conversations."""
+    values = _parse(text)
+    if not isinstance(values, list) or len(values) != count:
+        return None
+    return PullReport([issues.read_result(value) for value in values])
+
+
+def _parse(text: str) -> object:
+    try:
+        return json.loads(text)
+    except ValueError, RecursionError:
+        return None
