@@ -96,9 +96,9 @@ let
             type = types.listOf optionTypes.hostPattern;
             default = [ ];
             example = [
-              "github.com"
-              "*.githubusercontent.com"
-              "git.example.org:8443"
+              "pypi.org"
+              "*.pythonhosted.org"
+              "cache.example.org:8443"
             ];
             description = ''
               Host names that runs may reach through `HTTPS_PROXY`, on port 443 unless another is

@@ -23,7 +23,8 @@ in
   package = pkgs.corral;
   lint = pkgs.runCommand "corral-nix-lint" { } ''
     cd ${../..}
-    ${lib.getExe' pkgs.statix "statix"} check
+    # That template names each option in full, as the manual does. statix would nest them.
+    ${lib.getExe' pkgs.statix "statix"} check --ignore examples/templates/pull-requests/corral.nix
     ${lib.getExe' pkgs.deadnix "deadnix"} --fail
     touch "$out"
   '';

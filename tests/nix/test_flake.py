@@ -179,7 +179,7 @@ EXTENDED = """host: let c = host.config; in builtins.seq c.system.build.toplevel
 
 
 @pytest.mark.suite("full")
-@pytest.mark.parametrize("template", ["default", "hosted-model"])
+@pytest.mark.parametrize("template", ["default", "hosted-model", "pull-requests"])
 def test_a_template_extends_the_machine_and_cannot_replace_it(pristine, tmp_path, template):
     new, sops, store = (tmp_path / name for name in ("new", "sops", "store"))
     new.mkdir()

@@ -8,6 +8,8 @@ from tests.harness import conda
 from tests.lint import repository
 
 pytestmark = pytest.mark.timeout(600)
+# It names each option in full, as the manual does. statix would nest them.
+FLAT_TEMPLATE = "examples/templates/pull-requests/corral.nix"
 
 
 def findings(argv):
@@ -18,7 +20,8 @@ def findings(argv):
 
 def statix(files):
     program = conda.program("statix", "0.5.8")
-    return "".join(findings([program, "check", "--format=errfmt", file]) for file in files)
+    checked = [file for file in files if not str(file).endswith(FLAT_TEMPLATE)]
+    return "".join(findings([program, "check", "--format=errfmt", file]) for file in checked)
 
 
 def deadnix(files):

@@ -45,6 +45,15 @@ def test_a_first_host_has_a_budget_and_an_operator(page):
     assert settings["unprompted_budget"]["runs"]
 
 
+def test_the_page_on_pull_requests_shows_its_template_of_at_most_15_lines():
+    template = (nix.EXAMPLES / "templates/pull-requests/corral.nix").read_text()
+    assert read_snippets("docs/how-to/nixos-pull-requests.md") == [template]
+    assert len(template.splitlines()) <= 15
+    agent = "config.services.cowboy.agents.claude"
+    wanted = f"[ ({hosts.FAILED}) config.warnings {agent}.egress.allowedHosts {agent}.isolate ]"
+    assert hosts.one(f"[ ({template}) ]", wanted) == [[], [], [], True]
+
+
 @pytest.mark.parametrize("page", PAGES)
 def test_the_snippets_of_a_page_form_a_valid_host(page):
     snippets = read_snippets(page)

@@ -25,10 +25,9 @@
       pkgs.git
     ];
     apis.anthropic.keyFile = config.sops.secrets.anthropic-key.path;
-    egress.allowedHosts = [
-      "github.com"
-      "*.githubusercontent.com"
-    ];
+    # Its network is closed. Allow the package registries that it needs. A project's `tokenFile`
+    # needs no entry for its forge.
+    egress.allowedHosts = [ ];
     resources = {
       memoryMax = "4G";
       cpuQuota = "200%";

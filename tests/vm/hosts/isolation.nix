@@ -49,7 +49,7 @@ in
       sandbox.readable = [ "/run/tls.pem" ];
       hostServices = [ "model" ];
       egress = {
-        allowedHosts = [ "git.mock.test:9443" ];
+        allowedHosts = [ "git.mock.test:9443" ]; # so the project needs no forge_url
         askableHosts = [ "docs.mock.test" ];
       };
       apis.openai = {

@@ -1,6 +1,12 @@
-"""The mock GitHub of the isolation scenario. Its arguments are the files of `MODULES`.
+"""The scenarios' mock GitHub. Its arguments are the files of `MODULES`.
 
-A POST to /review or /failure adds a writer's review or a failed check to the first pull request.
+A POST to one of these paths controls it:
+
+    /review, /failure          add a writer's review or a failed check to the first pull request
+    /issue                     add a writer's issue
+    /hold-git, /release-git    make git's requests wait, and let them go on
+    /state                     list the pull requests' branches, the paths of all requests, and how
+                               many have had to wait
 """
 
 import runpy
@@ -24,12 +30,25 @@ def load_modules():
         yield module
 
 
-def intercept(server, forge, request):
+def intercept(server, forge, gate, request):
     """Serve the controls, and keep the logs on a host that the agent's proxy refuses."""
+    if ".git/" in request.path and not gate.is_open.is_set():
+        gate.held += 1
+        gate.is_open.wait()
     if request.path == "/review":
         forge.add_review(1, "carol", "changes_requested", "Rename the basket.")
     elif request.path == "/failure":
         forge.set_check(forge.read_branch(forge.get_pull(1).branch), "tests", "failure")
+    elif request.path == "/issue":
+        forge.add_issue("Rename the basket", "Call it a cart.", "carol")
+    elif request.path == "/hold-git":
+        gate.is_open.clear()
+    elif request.path == "/release-git":
+        gate.is_open.set()
+    elif request.path == "/state":
+        pulls = [pull.branch for pull in forge.pulls]
+        paths = [one.path for one in forge.requests]
+        return server.Response(200, {"pulls": pulls, "paths": paths, "held": gate.held})
     elif request.path.endswith("/logs"):
         return server.Response(302, headers={"Location": "https://other.mock.test/log"})
     else:
@@ -45,7 +64,9 @@ def main():
     forge.token = Path("/run/secrets/forge-token").read_text(encoding="utf-8-sig").strip()
     forge.enable_tls(context, "git.mock.test")
     forge.set_role("carol", "write")
-    forge.intercept = partial(intercept, server, forge)
+    gate = SimpleNamespace(is_open=threading.Event(), held=0)
+    gate.is_open.set()
+    forge.intercept = partial(intercept, server, forge, gate)
     with forge:
         threading.Event().wait()
 
