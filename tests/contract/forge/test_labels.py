@@ -65,6 +65,7 @@ class Watch:
         event = decode_label_event(late.result.label_event)
         self._events.append((event.kind, event.number))
         self.ids.append(event.id)
+        self.handed_over_s = event.handed_over_s
         self.texts.append(late.result.reply.decode())
         return True
 

@@ -1,4 +1,7 @@
-"""A mock of the calls of Forgejo 16 that read a pull request. Real Gitea covers the others."""
+"""A mock of the calls of Forgejo 16 that read pull requests, issues and rights.
+
+With another `version`, it stands for a newer Gitea than the tests' real one.
+"""
 
 from tests.harness.forge.github_mock import GitHubMock
 from tests.harness.forge.mock_server import Job, MockPull, Note, Request, Response
@@ -14,16 +17,61 @@ class ForgejoMock(GitHubMock):
     git_user = None
     has_etags = False
     has_job_calls = True  # which are new in 16
+    version = "16.0.2+gitea-1.22.0"  # None: it is not served
+    is_admin = True  # the token's account
+    lists_readers = False  # among the assignees, as Gitea 29 does
+    teams = None  # their rights to the code, if an organisation owns the repository
     forbidden = Response(403, {"message": "token does not have at least one of required scope(s)"})
 
     def _serve_root(self, request: Request) -> Response | None:
+        if request.path == "/api/v1/version" and self.version is not None:
+            return Response(200, {"version": self.version})
         is_user = request.path == "/api/v1/user"
         return Response(200, self._format_user(self.login)) if is_user else None
 
     def _serve_issues(self, request: Request, call: list[str]) -> Response | None:
         if call[-1] == "timeline":
-            return Response(200, [])
+            parent = self.get_pull(call[2]) or self.issues[int(call[2])]
+            return Response(200, self._list_events(parent))
         return super()._serve_issues(request, call)
+
+    def _list_events(self, parent) -> list[dict]:
+        events = [
+            {"id": note.id, "type": "review", "review_id": note.id}
+            | {"created_at": note.time, "updated_at": note.updated}
+            for note in parent.comments
+            if note.verdict not in ("", "pending")
+        ]
+        if edit := parent.edits.get("title"):
+            user = self._format_user(edit.author)
+            events.append({"id": 0, "type": "change_title", "created_at": edit.time, "user": user})
+        for change in getattr(parent, "label_changes", ()):
+            event = self._format_change(change)
+            fields = {"type": "label", "user": event["actor"], "body": "1" * change.is_added}
+            events.append(event | fields)
+        return events
+
+    def _serve_pulls(self, request: Request, call: list[str]) -> Response | None:
+        match call:
+            case ["GET", "assignees"]:
+                has_readers = self.lists_readers or "read" in (self.teams or ())
+                logins = [one for one, role in self.roles.items() if has_readers or role != "read"]
+                return Response(200, list(map(self._format_user, logins)))
+            case ["GET", "teams"] if self.teams is None:
+                return Response(405, {"message": "repo is not owned by an organization"})
+            case ["GET", "teams"]:
+                teams = [{"permission": one, "units_map": {"repo.code": one}} for one in self.teams]
+                return Response(200, teams)
+            case ["GET", "collaborators", login, _] if not self.is_admin and login != self.login:
+                return Response(403, {"message": "Only admins can query all permissions"})
+            case ["GET", "pulls", number, "reviews", review, "comments"]:
+                notes = [note for note in self.get_pull(number).comments if note.review]
+                notes = [note for note in notes if note.review.id == int(review)]
+                return Response(200, list(map(self._format_note, notes)))
+        return super()._serve_pulls(request, call)
+
+    def _format_repository(self) -> dict:
+        return super()._format_repository() | {"permissions": {"admin": self.is_admin}}
 
     def _serve_commits(self, request: Request, call: list[str]) -> Response | None:
         match call:
@@ -72,4 +120,9 @@ class ForgejoMock(GitHubMock):
         fields = super()._format_note(note)
         if note.verdict == "changes requested":
             fields["state"] = "REQUEST_CHANGES"
-        return fields | {"dismissed": note.verdict == "dismissed", "comments_count": 0}
+        if note.path:
+            return fields | {"position": 1, "original_position": 0, "resolver": None}
+        if note.verdict:
+            fields["updated_at"] = note.time  # an edit does not move it
+        count = sum(other.review is note for pull in self.pulls for other in pull.comments)
+        return fields | {"dismissed": note.verdict == "dismissed", "comments_count": count}

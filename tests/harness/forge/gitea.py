@@ -142,7 +142,7 @@ class GiteaRepository:
         if login not in self.server.users:
             self.server.create_user(login)
         if login != OWNER:
-            permission = "read" if role == "read" else "write"
+            permission = role if role in ("read", "admin") else "write"
             self.call("PUT", f"/collaborators/{login}", {"permission": permission})
         self.roles[login] = role
 
@@ -202,11 +202,19 @@ class GiteaRepository:
 
     def add_comment(self, number, author, text, path=""):
         if path:
-            self.add_review(number, author, "commented", comments=[(path, text)])
-        else:
-            self.call("POST", f"/issues/{number}/comments", {"body": text}, author)
+            return self.add_review(number, author, "commented", comments=[(path, text)])
+        return self.call("POST", f"/issues/{number}/comments", {"body": text}, author)
 
     add_issue_comment = add_comment
+
+    def edit_comment(self, comment, author, text):
+        """Only a plain comment can be edited through the API."""
+        self.call("PATCH", f"/issues/comments/{comment['id']}", {"body": text}, author)
+
+    def edit_issue(self, number, author, **texts):
+        self.call("PATCH", f"/issues/{number}", texts, author)
+
+    edit_pull = edit_issue
 
     def add_review(self, number, author, verdict, text="", comments=()):
         """The pull request's author can only comment. A request for changes needs a text."""
@@ -215,6 +223,7 @@ class GiteaRepository:
         review = self.call("POST", f"/pulls/{number}/reviews", fields, author)
         if verdict == "dismissed":
             self.call("POST", f"/pulls/{number}/reviews/{review['id']}/dismissals", {})
+        return review
 
     def resolve_threads(self, number):
         """Only the web pages can do this."""

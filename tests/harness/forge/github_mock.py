@@ -19,7 +19,6 @@ class GitHubMock(ForgeMock):
     git_user = "x-access-token"
     is_fine_grained = False
     has_etags = True
-    has_graphql = True
     is_free = False  # a private repository on the free plan has no rules
     is_blocked = False  # by the base's rules
     protected_checks = ()  # what `main` requires by its protection, as names and apps
@@ -54,7 +53,7 @@ class GitHubMock(ForgeMock):
         parent = self.get_pull(variables["number"]) or self.issues[variables["number"]]
         lists = {"comments": [], "reviews": [], "reviewThreads": []}
         for note in parent.comments:
-            node = {"id": f"N_{note.id}", "isMinimized": note.is_hidden}
+            node = {"id": f"N_{note.id}", "isMinimized": note.is_hidden} | _format_edit(note.edit)
             if note.path:
                 thread = {"isResolved": note.is_resolved, "comments": {"nodes": [node]}}
                 lists["reviewThreads"].append(thread)
@@ -63,6 +62,11 @@ class GitHubMock(ForgeMock):
         fields = {}
         if "isInMergeQueue" in query:
             fields["isInMergeQueue"] = parent.is_queued
+        if "RENAMED_TITLE_EVENT" in query:
+            renames = filter(None, [parent.edits.get("title")])
+            nodes = [{"createdAt": one.time, "actor": {"login": one.author}} for one in renames]
+            fields |= {"createdAt": parent.created, "timelineItems": {"nodes": nodes}}
+            fields |= _format_edit(parent.edits.get("body"))
         for name in lists.keys() & variables.keys():
             start = int(variables[name] or 0)
             end = start + self.page_size
@@ -270,12 +274,18 @@ class GitHubMock(ForgeMock):
             fields["state"] = note.verdict.upper().replace(" ", "_")
         if note.verdict != "pending":
             fields["submitted_at" if note.verdict else "created_at"] = note.time
+        if not note.verdict:
+            fields["updated_at"] = note.updated
         if note.path:
             fields |= {"path": note.path, "original_line": 1, "subject_type": "line"}
             fields["pull_request_review_id"] = note.review.id
             if not note.is_outdated:
                 fields["line"] = 1
         return fields
+
+
+def _format_edit(edit) -> dict:
+    return {"lastEditedAt": edit and edit.time, "editor": edit and {"login": edit.author}}
 
 
 def _format_state(item) -> str:

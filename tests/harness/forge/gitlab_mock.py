@@ -26,6 +26,10 @@ SYSTEM_NOTES = {
     "changes requested": "requested changes",
     "dismissed": "unapproved this merge request",
 }
+EDIT_NOTES = {
+    "title": "<p>changed title from <code>a</code> to <code>b</code></p>",
+    "body": "changed the description",
+}
 REVIEWER_STATES = {"approved": "approved", "changes requested": "requested_changes"}
 TRIGGER_ID = 1_000_000
 DANGLING_SOURCES = ("webide", "duo_workflow", "security_orchestration_policy")
@@ -51,6 +55,8 @@ class GitLabMock(ForgeMock):
         return note
 
     def _serve_root(self, request: Request) -> Response | None:
+        if request.path == "/api/graphql":
+            return self._serve_graphql(**json.loads(request.body))
         match request.path.split("/")[3:]:
             case ["user"]:
                 return Response(200, self._format_user(self.login))
@@ -58,6 +64,16 @@ class GitLabMock(ForgeMock):
                 login = list(self.roles)[int(number) - 1]
                 return Response(200, self._format_user(login) | {"bot": self.roles[login] == "bot"})
         return None
+
+    def _serve_graphql(self, query: str, variables: dict) -> Response:
+        if not self.has_graphql:
+            return Response(200, {"errors": [{"message": "Field 'workItems' doesn't exist"}]})
+        issue = self.issues[int(variables["iid"])]
+        edit = issue.edits.get("body")
+        editor = edit and {"username": edit.author}
+        description = {"lastEditedAt": edit and edit.time, "lastEditedBy": editor}
+        item = {"createdAt": issue.created, "widgets": [{}, description]}
+        return Response(200, {"data": {"project": {"workItems": {"nodes": [item]}}}})
 
     def _serve_pulls(self, request: Request, call: list[str]) -> Response | None:
         fields = json.loads(request.body or "{}")
@@ -188,6 +204,9 @@ class GitLabMock(ForgeMock):
             if note.verdict in SYSTEM_NOTES:
                 body = SYSTEM_NOTES[note.verdict]
                 notes.append(fields | {"id": 1_000_000 + note.id, "system": True, "body": body})
+        for number, (name, edit) in enumerate(parent.edits.items(), start=2_000_000):
+            note = Note(number, edit.time, edit.author, EDIT_NOTES[name])
+            notes.append(self._format_note(note, parent) | {"system": True})
         return [{"id": f"{note['id']:040x}", "notes": [note]} for note in notes]
 
     def _edit_pull(self, pull: MockPull, fields: dict) -> dict:
@@ -294,6 +313,7 @@ class GitLabMock(ForgeMock):
             "body": note.text,
             "author": self._format_user(note.author),
             "created_at": _format_time(note.time),
+            "updated_at": _format_time(note.updated),
             "system": False,
             "internal": note.is_hidden,
             "resolvable": bool(note.path),

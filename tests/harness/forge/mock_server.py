@@ -53,6 +53,11 @@ class Response:
     headers: dict[str, str] = field(default_factory=dict)
 
 
+class Edit(NamedTuple):
+    time: str
+    author: str
+
+
 @dataclass
 class Note:
     """A comment, or a review if it has a verdict. A test may change its flags."""
@@ -67,6 +72,11 @@ class Note:
     is_resolved: bool = False
     is_outdated: bool = False
     is_hidden: bool = False  # minimized on GitHub, internal on GitLab
+    edit: Edit | None = None  # the last one
+
+    @property
+    def updated(self) -> str:
+        return self.edit.time if self.edit else self.time
 
 
 @dataclass
@@ -89,6 +99,8 @@ class MockIssue:
     updated: str = ""
     comments: list[Note] = field(default_factory=list)
     label_changes: list[LabelChange] = field(default_factory=list)
+    created: str = "2026-01-01T00:00:00Z"
+    edits: dict[str, Edit] = field(default_factory=dict)  # the last of `title` and of `body`
 
     @property
     def labels(self) -> list[str]:
@@ -114,6 +126,8 @@ class MockPull:
     ended_by: str = ""
     merges_itself: bool = False
     is_queued: bool = False  # in GitHub's merge queue
+    created: str = "2026-01-01T00:00:00Z"
+    edits: dict[str, Edit] = field(default_factory=dict)  # as an issue's
 
 
 class Job(NamedTuple):
@@ -176,7 +190,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def date_time_string(self, timestamp: float | None = None) -> str:
         """The header `Date` follows a test's clock."""
-        return super().date_time_string(wall_ms() // 1000)
+        return super().date_time_string(wall_ms() // 1000 + self.server.forge.clock_ahead_s)
 
     def log_message(self, *_: object) -> None:
         pass
@@ -202,6 +216,8 @@ class ForgeMock:
     is_comparing = False  # whether conflicts are still unknown
     has_etags = False
     has_real_times = False
+    clock_ahead_s = 0  # of the test's clock
+    has_graphql = True
     limiter: RateLimiter | None = None
 
     def __init__(self, folder: Path, port: int = 0) -> None:
@@ -332,8 +348,26 @@ class ForgeMock:
 
     def add_issue(self, title: str, body: str, author: str) -> int:
         number = self._choose_number(list(self.issues.values()))
-        self.issues[number] = MockIssue(number, title, body, author, updated=START.isoformat())
+        time = self._tick() if self.has_real_times else START.isoformat()
+        self.issues[number] = MockIssue(number, title, body, author, updated=time, created=time)
         return number
+
+    def edit_issue(self, number: int, author: str, **texts: str) -> None:
+        """Replace its `title` or `body`."""
+        self._edit_texts(self.issues[number], author, texts)
+
+    def edit_pull(self, number: int, author: str, **texts: str) -> None:
+        self._edit_texts(self.get_pull(number), author, texts)
+
+    def _edit_texts(self, item, author: str, texts: dict[str, str]) -> None:
+        item.updated = self._tick()
+        for name, text in texts.items():
+            setattr(item, name, text)
+            item.edits[name] = Edit(item.updated, author)
+
+    def edit_comment(self, note: Note, author: str, text: str) -> None:
+        note.text = text
+        note.edit = Edit(self._tick(), author)
 
     def set_issue_state(self, number: int, state: str) -> None:
         self.issues[number].state = state
@@ -443,7 +477,7 @@ class ForgeMock:
         """Each event is a minute after the last, unless the forge `has_real_times`."""
         time = START + timedelta(minutes=next(self._minutes))
         if self.has_real_times:
-            time = datetime.fromtimestamp(wall_ms() / 1000, UTC)
+            time = datetime.fromtimestamp(wall_ms() / 1000 + self.clock_ahead_s, UTC)
         return time.strftime("%Y-%m-%dT%H:%M:%SZ")
 
     def _add_note(self, parent, author: str, text: str, time: str, **fields) -> Note:
@@ -501,5 +535,6 @@ class ForgeMock:
             if (pull.branch, pull.base, pull.state) == (branch, base, "open") and not pull.is_fork:
                 return None
         number = self._choose_number(self.pulls)
-        self.pulls.append(MockPull(number, branch, base, title, "", updated=self._tick()))
+        time = self._tick()
+        self.pulls.append(MockPull(number, branch, base, title, "", updated=time, created=time))
         return self.pulls[-1]

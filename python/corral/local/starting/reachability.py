@@ -1,14 +1,15 @@
-"""Warn of each A2A server and model server that cannot be used now.
+"""Warn of each A2A server and model server that cannot be used now, and of unknown writers.
 
 The deployment runs anyway, because such a server may start later.
 """
 
 import asyncio
 import contextlib
+import json
 import os
 import re
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from corral.bridge.a2a.target import Target
@@ -20,6 +21,9 @@ from corral.local.notes import print_warning
 from corral.local.servers.tether import tethered
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import base_environment
+from corral.runner.forge import tokens, writer_access
+from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.python_command import build_python_command
 
 TIMEOUT_S: Final = 8.0
 _SILENT: Final = f"no response within {TIMEOUT_S:g} s"
@@ -44,6 +48,10 @@ async def warn_of_unreachable(
     async with asyncio.TaskGroup() as group:
         checks = [group.create_task(_check_model(name, agent)) for name, agent in agents.items()]
         checks += [group.create_task(_check_a2a(target)) for target in targets]
+        for name, agent in agents.items():
+            variables = agent.collect_variables() if agent.forges else {}
+            for route in tokens.build_routes(agent.forges, variables).values():
+                checks.append(group.create_task(_check_writers(name, route, variables)))
     for check in checks:
         if warning := check.result():
             print_warning(warning)
@@ -87,9 +95,9 @@ async def _check_model(name: str, agent: OwnAgent) -> str:
         variables = agent.environment() | agent.runner.get("environment", {})
     except CorralError, OSError:  # the agent's own check has reported it
         return ""
-    network = {key: value for key, value in variables.items() if key in proxies.VARIABLES}
     url = agent.chat.model_url
-    if cause := await _run_model_probe(url, network):
+    command = [sys.executable, "-P", "-m", "corral.local.starting.model_probe"]
+    if cause := await _run_probe(command, os.fsencode(url), variables):
         return (
             f"agent {name}: cannot use the model server at {_hide_query(url)}: {cause} "
             "(messages fail until it responds; start it, or correct the URL)"
@@ -97,18 +105,29 @@ async def _check_model(name: str, agent: OwnAgent) -> str:
     return ""
 
 
-async def _run_model_probe(url: str, network: Mapping[str, str]) -> str:
-    """Return why the server does not respond, or an empty text if it does."""
+async def _check_writers(name: str, route: ForgeRoute, variables: Mapping[str, str]) -> str:
+    """Return a warning if the forge does not say who may write, or an empty text."""
+    if not route["token"]:  # the agent's own check has reported it
+        return ""
+    command = build_python_command(writer_access.CHECK_MODULE)
+    if await _run_probe(command, json.dumps(route).encode(), variables) != "false":
+        return ""
+    return f"agent {name}: {writer_access.describe_unknown_writers(route)} ({writer_access.REMEDY})"
+
+
+async def _run_probe(command: Sequence[str], question: bytes, variables: Mapping[str, str]) -> str:
+    """Return the output of a program that asks a server, with the proxy of an agent's variables."""
+    network = {key: value for key, value in variables.items() if key in proxies.VARIABLES}
     process = await asyncio.create_subprocess_exec(
-        *tethered([sys.executable, "-P", "-m", "corral.local.starting.model_probe"]),
-        env=base_environment() | dict(network),
+        *tethered(list(command)),
+        env=base_environment() | network,
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         start_new_session=True,
     )
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            output, _ = await process.communicate(os.fsencode(url))
+            output, _ = await process.communicate(question)
     except TimeoutError:
         return _SILENT
     finally:

@@ -20,6 +20,7 @@ from corral.runner.follow.records import PullRecord
 from corral.runner.follow.request_budget import RequestBudgets
 from corral.runner.follow.tracker import JournalTracker
 from corral.runner.follow.turns import TurnDecision
+from corral.runner.follow.writer_checks import WriterChecks
 from corral.runner.forge import conversations, journal, sightings
 from corral.runner.forge.journal import Step
 from corral.runner.forge.status import Status
@@ -90,6 +91,7 @@ class Follower:
         self._pollers = {name: Poller(name, context) for name in names}
         labels = channels / f"labels-{agent}" / source
         self._label_poller = LabelPoller(labels, context, spool)
+        self._writer_checks = WriterChecks(plan, git)
         self._tasks: list[asyncio.Task[None]] = []
         self._terminals: dict[Path, asyncio.Task[None]] = {}  # by conversation
         self._in_commands: set[Path] = set()  # conversations whose next reply is not the model's
@@ -109,6 +111,7 @@ class Follower:
             self._tasks.append(report_errors(asyncio.create_task(poller.keep_polling())))
         self._tasks.append(report_errors(asyncio.create_task(self._keep_records_current())))
         self._tasks += self._label_poller.start()
+        self._tasks += self._writer_checks.start()
 
     async def _keep_records_current(self) -> None:
         """Renew the records that are polled and expire the others, until cancelled."""
@@ -153,6 +156,7 @@ class Follower:
     def list_faults(self) -> list[Finding]:
         """Return the problems of records and polls, for the doctor and the operator's alerts."""
         faults = self._store.list_faults() + self._label_poller.list_faults()
+        faults += self._writer_checks.list_faults()
         for poller in self._pollers.values():
             faults += poller.list_faults()
         return faults

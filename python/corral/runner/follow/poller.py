@@ -26,6 +26,7 @@ from corral.runner.follow.request_budget import RequestBudgets
 from corral.runner.follow.snapshots import ReadDepth, Snapshot
 from corral.runner.forge import home_branches
 from corral.runner.forge.status import ChecksResult
+from corral.runner.forge.writer_access import REMEDY
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.plan import AcpPlan
@@ -122,8 +123,7 @@ class Poller:
         faults = self._failures.list_faults(check) if records else []
         if any(record.snapshot and record.snapshot.has_unverified_reviewer for record in records):
             text = "the forge does not say whether a reviewer may write, so that review is ignored"
-            hint = "give the token's account the right to see the repository's members"
-            faults.append(fault(check, "forge_writers_unknown", text, hint))
+            faults.append(fault(check, "forge_writers_unknown", text, REMEDY))
         return faults
 
     def poll_soon(self) -> None:

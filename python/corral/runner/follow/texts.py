@@ -21,6 +21,7 @@ from corral.runner.follow.snapshots import Snapshot
 from corral.runner.forge.facts import ReviewVerdict
 from corral.runner.forge.push_texts import format_branch, format_link
 from corral.runner.forge.status import REASON_MAX_CHARS, Status
+from corral.runner.forge.writer_access import REMEDY
 
 NAMES_MAX: Final = 3
 NAME_MAX_CHARS: Final = 120
@@ -30,6 +31,10 @@ NOT_CONTINUED: Final = (
     "or Corral no longer fixes it."
 )
 NOT_RECORDED: Final = "No turn started, because Corral could not record it; ask the operator."
+_UNVERIFIED_REVIEWER: Final = (
+    "A review is ignored, because the forge does not say whether its author may write. "
+    f"To change that, {REMEDY}."
+)
 _OBSTACLES: Final = {
     Obstacle.NO_PERSON: "no person's request has pushed it",
     Obstacle.TURN_LIMIT: f"it has had {TURNS_MAX} since a person's request last pushed it",
@@ -78,6 +83,8 @@ def format_notice(record: PullRecord, snapshot: Snapshot, pending: PendingEvent)
         sentences.append(f"No turn starts, because {reasons}.")
     if Obstacle.REVIEWS_UNREAD in pending.obstacles:
         sentences.append(f"Tell the operator: {_quote(snapshot.reviews_error, ERROR_MAX_CHARS)}.")
+    if snapshot.has_unverified_reviewer and snapshot.status.is_open:
+        sentences.append(_UNVERIFIED_REVIEWER)
     title = _quote(snapshot.status.pull.title if snapshot.status.pull else "")
     summary = " ".join(dict.fromkeys(sentences))
     return f"Pull request {record.number}, {title}: {summary} {format_link(record.url)}"

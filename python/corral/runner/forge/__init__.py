@@ -9,6 +9,7 @@ Setup:
     remotes, tokens     find a project's forge and repository, and keep its token from the agent
     identity            the id by which the bridge knows a repository
     routes              the rules for branch names, and hiding the token
+    writer_access       the words for a token that cannot tell writers; `writer_check_main` asks
 
 In the proxy, which starts at `proxy_main`:
 
@@ -24,6 +25,7 @@ In the proxy, which starts at `proxy_main`:
     own_texts           tells whether a person has edited its title or description
     stacks              finds out whether a stacked pull request's work has reached the main branch
     pull_reports        prints a pull request or issue, with `discussions` for its comments
+    screening           decides whose text a task may read, by the time in `hand_overs`
     quoting             marks other people's text; `visible_text` and `markdown_blocks` remove
                         its hidden parts
 

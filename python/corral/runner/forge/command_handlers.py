@@ -12,7 +12,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.runner.forge import fact_readers, home_branches, pull_opening, pull_reports
+from corral.runner.forge import fact_readers, home_branches, pull_opening, pull_reports, screening
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
@@ -101,6 +101,8 @@ async def _read_checks(forge: Forge, command: CommandRequest) -> dict[str, Any]:
         facts = await _read_numbered(forge, reference.number)
     else:
         facts = await _read_branch(forge, command)
+    if await screening.hides_checks(forge, facts.pull):
+        raise UsageError("a task cannot read the checks of a non-writer's own commits")
     facts = await fact_readers.add_checks(forge, facts)
     if facts.pull:
         await asyncio.to_thread(record_sighting, forge.route["sightings"], facts.pull.number)

@@ -44,6 +44,10 @@ _BY_LABEL_NOTE: Final = (
     "These leave out the text of bots, and of people who may not write the repository."
 )
 _ISSUE_NOTE: Final = "This conversation is for issue {number}."
+_HAND_OVER_NOTE: Final = (
+    "`cowboy issue` and `cowboy pr` leave out what bots, and people who may not write the "
+    "repository, have written or edited since it was handed over."
+)
 _IS_OPEN: Final = (
     "Note from the chat system: pull request {number} is open for the branch {branch}. A push "
     "there adds to it, and `cowboy pr open` there replaces its title and description. If this "
@@ -88,6 +92,7 @@ def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> 
         case {"number": int(number), "by_label": bool(by_label)}:
             route["issue"] = number
             route["is_by_label"] = by_label
+            route["issue_record"] = str(channel.locate_record(records.ISSUE))
         case _ if channel.has_record(records.ISSUE):  # damaged, so it gets the stricter rules
             route["is_by_label"] = True
     return route
@@ -100,6 +105,8 @@ def describe_route(route: ForgeRoute) -> str:
     note = _BY_LABEL_NOTE if route.get("is_by_label") else _NOTE
     if "issue" in route:
         note = f"{note} {_ISSUE_NOTE.format(number=route['issue'])}"
+        if not route.get("is_by_label"):
+            note = f"{note} {_HAND_OVER_NOTE}"
     return note.format(branch=route["branch"])
 
 

@@ -7,7 +7,8 @@ from corral.core.errors import UsageError
 from corral.core.text import storable
 from corral.runner.forge.facts import Comment, Issue, Pull
 from corral.runner.forge.quoting import Page, Passage, divide_pages, quote_label, quote_lines
-from corral.runner.forge.routes import ForgeRoute, is_followed_up, is_unattended
+from corral.runner.forge.routes import ForgeRoute
+from corral.runner.forge.screening import Selection
 from corral.runner.forge.visible_text import remove_hidden
 
 TEXT_MAX_CHARS: Final = 1_000_000  # GitLab's limit for a note
@@ -22,23 +23,22 @@ _RIGHTS: Final = {
 class Discussion:
     """The description and comments of an issue or pull request, quoted and divided into pages.
 
-    `writers` says whether each author may write the repository. A turn that Corral starts to fix
-    a pull request gets only the text of those who may, because nobody watches it. A long
-    discussion takes seconds to build, so do that in a thread.
+    `selection` has what the conversation may read, and `writers` says whether each author may write
+    the repository. A long discussion takes seconds to build, so do that in a thread.
     """
 
     def __init__(
         self,
         route: ForgeRoute,
         subject: Issue | Pull,
-        comments: Sequence[Comment],
+        selection: Selection,
         writers: Mapping[str, bool | None],
     ) -> None:
         self._route = route
         self._subject = subject
         self._writers = writers
-        self._comments = sorted(filter(self._may_show, comments), key=lambda comment: comment.time)
-        self._withheld_count = len(comments) - len(self._comments)
+        self._selection = selection
+        self._comments = sorted(selection.comments, key=lambda comment: comment.time)
         self.pages: list[Page] = divide_pages(self._list_passages())
 
     def format_page(self, number: int, *, is_complete: bool = True) -> str:
@@ -52,8 +52,8 @@ class Discussion:
             raise UsageError(f"there is no page {number}; the last one is {count}")
         heading = "Comments" if is_complete else "Comments that could be read"
         lines = [f"{heading}: {len(self._comments) or 'none'}."]
-        if self._withheld_count:
-            lines.append(f"Left out, as no writer has written them: {self._withheld_count} more.")
+        if hidden_count := self._selection.hidden_count:
+            lines.append(f"Left out, as {self._selection.reason}: {hidden_count} more.")
         lines += self.pages[number - 1].lines
         if number < count:
             group = "pr" if isinstance(self._subject, Pull) else "issue"
@@ -62,15 +62,6 @@ class Discussion:
         elif count > 1:
             lines.append(f"Page {number} of {count}.")
         return "\n".join(lines)
-
-    def _may_show(self, comment: Comment) -> bool:
-        """Whether this conversation may read the comment.
-
-        An unattended one reads only people who may write the repository.
-        """
-        if not is_unattended(self._route):
-            return True
-        return bool(self._writers.get(comment.author)) and not comment.is_bot
 
     def _list_passages(self) -> list[Passage]:
         """Return the description and comments in the order in which they are printed.
@@ -90,16 +81,11 @@ class Discussion:
         return [*first, *map(self._quote_comment, others)]
 
     def _quote_description(self) -> Passage:
-        """Return the title and description, or a remark if this conversation may not read them.
-
-        A turn that fixes a pull request may always read those of that pull request.
-        """
+        """Return the title and description, or a remark if this conversation may not read them."""
+        if reason := self._selection.description_reason:
+            return Passage(f"The title and description are left out: {reason}.")
         subject = self._subject
         rights = _RIGHTS[self._writers.get(subject.author)]
-        is_own = isinstance(subject, Pull) and is_followed_up(self._route, subject.number)
-        opening = Comment("", "", subject.author, "", is_bot=subject.is_by_bot)
-        if not (is_own or self._may_show(opening)):
-            return Passage("The title and description are left out: no writer has written them.")
         return Passage(
             heading=f"The title and description, by somebody {rights}:",
             label=quote_label(self._route, f"@{subject.author}: {subject.title}"),

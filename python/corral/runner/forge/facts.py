@@ -1,10 +1,12 @@
 """What a forge says about pull requests and issues, in the same terms for each forge. No I/O."""
 
 import re
+from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final, Literal, NamedTuple
 
 ADDRESS: Final = "/corral"  # a comment that begins with it is meant for the agent
+TIME_FORMAT: Final = "%Y-%m-%dT%H:%M:%SZ"  # in UTC, so that times sort as text
 
 
 class Pull(NamedTuple):
@@ -49,6 +51,20 @@ class Issue(NamedTuple):
 
     def has_label(self, name: str) -> bool:
         return name.casefold() in map(str.casefold, self.labels)
+
+
+class Edit(NamedTuple):
+    """A change of a text."""
+
+    time: str  # as that of a `Comment`; empty if it is unknown
+    editor: str = ""  # empty if the forge does not say
+
+
+class History(NamedTuple):
+    """What the forge says about the last edits of a title and a description."""
+
+    edits: Sequence[Edit] = ()
+    created: str = ""  # empty unless the forge reports the edits of both texts
 
 
 class Labelling(NamedTuple):
@@ -127,6 +143,8 @@ class Comment(NamedTuple):
     is_outdated: bool = False  # the code that it is about has changed
     is_bot: bool = False
     is_lasting: bool = False  # an approval that the forge counts even after its author's objection
+    updated: str = ""  # others have seen this text since then, at the latest; empty if unknown
+    edit: Edit | None = None  # the last one, if the forge names its editor
 
     @property
     def addresses_corral(self) -> bool:

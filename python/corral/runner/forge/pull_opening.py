@@ -12,7 +12,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.core.text import printable
 from corral.runner.crashpoints import OPEN_ANSWERED, OPEN_INTENDED, OPEN_RECORDED
-from corral.runner.forge import fact_readers, home_branches, own_texts, stacks, targets
+from corral.runner.forge import fact_readers, home_branches, own_texts, screening, stacks, targets
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.command_requests import CommandRequest
@@ -184,6 +184,11 @@ async def _create_pull(forge: Forge, command: CommandRequest, commit: str) -> Pu
 
 async def _update_pull(forge: Forge, command: CommandRequest, before: Pull) -> tuple[Pull, str]:
     """Update an open pull request. Return it, and a warning if its title was replaced."""
+    old_title = quote_label(forge.route, before.title)
+    if before.title != command.title:  # a stranger can open a pull request for a task's branch
+        selection = await screening.select_texts(forge, before, ())
+        if selection.description_reason:
+            old_title = "(left out)"
     pull = await forge.update_pull(before, command.title, command.body, command.base)
     has_body = command.body is not None
     await asyncio.to_thread(own_texts.record_texts, forge.route, pull, has_body=has_body)
@@ -191,7 +196,7 @@ async def _update_pull(forge: Forge, command: CommandRequest, before: Pull) -> t
         return pull, ""
     retitled = Entry(Step.RETITLED, command.branch)
     await asyncio.to_thread(record_result, forge.route["journal"], retitled)
-    return pull, f"{_RETITLED}\n{quote_label(forge.route, before.title)}"
+    return pull, f"{_RETITLED}\n{old_title}"
 
 
 async def _correct_pull(forge: Forge, command: CommandRequest) -> str:

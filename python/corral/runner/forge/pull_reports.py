@@ -6,7 +6,7 @@ from http import HTTPStatus
 from typing import Final
 
 from corral.core.text import join_paragraphs, printable
-from corral.runner.forge import fact_readers
+from corral.runner.forge import fact_readers, screening
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.discussions import Discussion
@@ -22,6 +22,7 @@ LOGS_MAX: Final = 3
 CHECK_MAX_CHARS: Final = 150
 LOG_MAX_CHARS: Final = 3500
 REASON_MAX_CHARS: Final = 400
+HIDDEN_CHECKS: Final = "Its checks are left out, because a non-writer can change their text."
 KEEP_OTHERS_COMMITS: Final = "Fetch and merge their commits, and do not force-push over them."
 _REMARKS: Final = {
     CheckState.TOLERATED: ", which is allowed",
@@ -103,20 +104,21 @@ async def build_pull_report(
     has_commits_after_end = pull is not None and pull.state != "open" and pull.head != facts.commit
     if may_push and (pull is None or has_commits_after_end):
         parts.append("`cowboy pr open` opens one for the new commits.")
+    unreadable = []
     try:
         with convert_shape_errors(route):
             facts = await fact_readers.add_comments(forge, facts)
     except ForgeError as error:
-        unreadable = [_describe_unreadable("The comments and reviews", error)]
-    else:
-        unreadable = [_describe_unreadable(f"The {p}", error) for p, error in forge.unread.items()]
+        forge.unread.clear()
+        unreadable.append(_describe_unreadable("The comments and reviews", error))
     if page == 1:
         parts += await _report_status(forge, facts)
     else:
         parts.append(WARNING)
     if pull:
-        comments = facts.comments or ()
-        discussion = await asyncio.to_thread(Discussion, route, pull, comments, facts.writers)
+        selection = await screening.select_texts(forge, pull, facts.comments or ())
+        unreadable += [_describe_unreadable(f"The {p}", error) for p, error in forge.unread.items()]
+        discussion = await asyncio.to_thread(Discussion, route, pull, selection, facts.writers)
         parts.append(discussion.format_page(page, is_complete=not unreadable))
         shown = discussion.pages[page - 1].keys
         await asyncio.to_thread(record_sighting, route["sightings"], pull.number, shown)
@@ -134,7 +136,8 @@ async def build_issue_report(forge: Forge, issue: Issue, page: int) -> str:
         unreadable = _describe_unreadable("The comments", error)
     authors = [issue.author, *(comment.author for comment in comments)]
     writers = await fact_readers.read_writers(forge, authors)
-    discussion = await asyncio.to_thread(Discussion, forge.route, issue, comments, writers)
+    selection = await screening.select_texts(forge, issue, comments)
+    discussion = await asyncio.to_thread(Discussion, forge.route, issue, selection, writers)
     title = printable(f"Issue {issue.number} is {issue.state}: {issue.url}")
     text = discussion.format_page(page, is_complete=not unreadable)
     return join_paragraphs(title, WARNING, text, unreadable)
@@ -142,6 +145,8 @@ async def build_issue_report(forge: Forge, issue: Issue, page: int) -> str:
 
 async def _report_status(forge: Forge, facts: Facts) -> list[str]:
     """Read the checks, and return paragraphs on the status, reviews, checks and failures' logs."""
+    if await screening.hides_checks(forge, facts.pull):
+        return [_describe_reviews(make_status(facts)), HIDDEN_CHECKS, WARNING]
     try:
         with convert_shape_errors(forge.route):
             facts = await fact_readers.add_checks(forge, facts)

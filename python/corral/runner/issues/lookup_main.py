@@ -10,13 +10,13 @@ import json
 import sys
 from typing import Final
 
-from corral.core.ids import hex_id
 from corral.core.text import storable
 from corral.core.wire.issues import TEXT_MAX_CHARS, IssueState
 from corral.runner.forge import fact_readers
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
+from corral.runner.forge.hand_overs import digest_issue
 from corral.runner.forge.routes import ForgeRoute, hide_token
 from corral.runner.issues.facts import IssueFacts
 
@@ -77,10 +77,11 @@ class _Lookup:
         return IssueFacts(
             state=IssueState.OPEN,
             title=title,
-            digest=hex_id("cowboy/issue-text/1", json.dumps([issue.title, issue.body])),
+            digest=digest_issue(issue),
             is_by_writer=bool(self._writers[issue.author]) and not issue.is_by_bot,
             labels=issue.labels,
             open_pulls=await self._find_open_pulls(branches),
+            forge_time_s=forge.client.forge_time_s,
         )
 
     async def _find_open_pulls(self, branches: list[str]) -> dict[str, int]:

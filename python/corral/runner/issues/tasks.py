@@ -15,7 +15,7 @@ from corral.core import logs
 from corral.core.shapes import as_list
 from corral.core.text import join_paragraphs
 from corral.core.wire.issues import Assignment, Entry, IssueState, Obstacle, Report, Result
-from corral.runner.forge import journal
+from corral.runner.forge import hand_overs, journal
 from corral.runner.forge.conversations import SHARED_HOME, read_home
 from corral.runner.forge.identity import identify_repository
 from corral.runner.forge.journal import Step
@@ -80,6 +80,7 @@ class IssueTasks:
             url=f"{route['url']}/{route['repository']}",
             entries=entries,
             refusal=refusal,
+            forge_time_s=max((facts.forge_time_s for facts in found), default=0),
         )
 
     def share_home(self, first: Channel, place: Channel) -> None:
@@ -96,9 +97,13 @@ class IssueTasks:
     ) -> None:
         """Tie a new conversation to its issue, project, home and limits. Raises `OSError`.
 
-        A repeat changes nothing, so no later message can lift the limits.
+        No later message can lift the limits. Only a new `!issue` moves the hand-over.
         """
         if channel.has_record(records.ISSUE):
+            record = channel.read_record(records.ISSUE)
+            updated = hand_overs.update_record(record, assignment)
+            if record and updated != record:  # a damaged one stays so
+                channel.write_record(records.ISSUE, updated, flush=True)
             return
         channel.create()  # and its parent
         index = self._open_index(assignment.repository, assignment.number)
@@ -112,7 +117,9 @@ class IssueTasks:
             project: records.Project = {"name": assignment.project, "shared": ""}
             channel.write_record(records.PROJECT, project, flush=True)
         fields = {"number": assignment.number, "by_label": assignment.by_label}
-        channel.write_record(records.ISSUE, fields, flush=True)
+        channel.write_record(
+            records.ISSUE, hand_overs.update_record(fields, assignment), flush=True
+        )
 
     async def begin_request(
         self, channel: Channel, request: PrepareRequest, assignment: Assignment

@@ -38,6 +38,7 @@ class ForgeRoute(TypedDict):
     follow_up: NotRequired[FollowUp]  # see `forge.follow_ups`
     issue: NotRequired[int]  # the number, in an issue task's conversation
     is_by_label: NotRequired[bool]  # that task has a follow-up turn's limits
+    issue_record: NotRequired[str]  # with `issue`: the file of `forge.hand_overs`
     secrets: list[str]  # to keep out of a pull request's text
     remotes: NotRequired[list[str]]  # the URLs by which a clone may know the repository
     upstreams: NotRequired[dict[str, Upstream]]  # by `base`; read it with `find_upstream`

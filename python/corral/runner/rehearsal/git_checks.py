@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from corral.runner.forge import writer_access
 from corral.runner.forge.remotes import FORK_HINT, describe_fork
 from corral.runner.network.git_redirects import LOCAL_URL
 from corral.runner.projects.git import CommandError
@@ -122,17 +123,20 @@ async def check_token(stage: Stage) -> Result | None:
     from corral.runner.forge.api.forges import open_forge
 
     name = f"the token in {route['variable']}, for pull requests in {route['repository']}"
+    needs = []
     try:
         async with open_forge(route) as forge:
             await forge.check_access()
             try:
                 await forge.check_issue_access()
             except ForgeError as error:
-                need = Need(f"`cowboy issue show` will fail: {error}")
-                return Result(name, True, [need], is_warning=True)
+                needs.append(Need(f"`cowboy issue show` will fail: {error}"))
+            if not await forge.knows_writers():
+                fault = writer_access.describe_unknown_writers(route)
+                needs.append(Need(f"Writers are unknown: {fault} ({writer_access.REMEDY})."))
     except ForgeError as error:
         return Result(name, False, [Need(str(error))])
-    return Result(name, True)
+    return Result(name, True, needs, is_warning=bool(needs))
 
 
 async def check_push(stage: Stage) -> Result:

@@ -90,7 +90,8 @@ SERVES_CHAT: Final = Record[dict[str, None]]("serves-chat")  # see `forge.home_b
 FORGE_REQUEST: Final = Record[Mapping[str, object]]("forge-request")  # see `follow.tracker`
 FORGE_SIGHTINGS: Final = Record[str]("forge-sightings")  # see `forge.sightings`
 FOLLOW_UP: Final = Record[FollowUp]("follow-up")
-ISSUE: Final = Record[Mapping[str, object]]("issue")  # `number`, `by_label`, and the start's `task`
+# `number`, `by_label`, the start's `task`, and the fields of `forge.hand_overs`.
+ISSUE: Final = Record[Mapping[str, object]]("issue")
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),

@@ -129,6 +129,15 @@ def test_a_writers_corral_comment_is_a_review(author, text, starts_turn):
     assert bool(decide(event_rules.apply_snapshot(RECORD, see("", comment), NOW))) == starts_turn
 
 
+def test_a_notice_names_the_remedy_for_an_unknown_reviewer():
+    snapshot = see("failed")
+    pending = event_rules.PendingEvent(["failed:a"])
+    record = PullRecord("shop", "r", 1, "corral/a", "https://git.test/1", Address("shared"), 0)
+    assert "admin rights" not in texts.format_notice(record, snapshot, pending)
+    snapshot = snapshot._replace(has_unverified_reviewer=True)
+    assert "admin rights" in texts.format_notice(record, snapshot, pending)
+
+
 def test_a_visitors_reply_inside_a_writers_review_causes_nothing():
     """Gitea makes a reply part of the review that it answers."""
     empty = review("lead", "commented", "")

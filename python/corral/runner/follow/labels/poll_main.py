@@ -134,11 +134,11 @@ class _Poll:
             return reading._replace(is_by_writer=is_by_writer)
         return reading._replace(is_by_writer=True, is_writers_issue=await self._is_writers(number))
 
-    async def _is_writers(self, number: int) -> bool:
+    async def _is_writers(self, number: int) -> bool | None:
         issue = await self._forge.read_issue(number)
         if issue is None or issue.is_by_bot:
             return False
-        return bool(await self._may_write(issue.author))
+        return await self._may_write(issue.author)
 
     async def _may_write(self, login: str) -> bool | None:
         return (await fact_readers.read_writers(self._forge, [login], is_strict=True))[login]

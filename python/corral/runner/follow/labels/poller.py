@@ -21,6 +21,7 @@ from corral.runner.follow.poller import (
     READING_REQUESTS,
     PollerContext,
 )
+from corral.runner.follow.snapshots import parse_time_ms
 from corral.runner.forge import named_json
 from corral.runner.forge.identity import identify_repository
 from corral.runner.projects.git import CommandError
@@ -145,6 +146,7 @@ class LabelPoller:
             repository=repository,
             number=event.number,
             owner=self._context.plan.projects[project].get("issue_owner", ""),
+            handed_over_s=parse_time_ms(event.time) // 1000 if event.time else 0,
         ).encode()
         text = event.text or f"Issue {event.number}: its label was {event.kind}."
         result = RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True, label_event=encoded)

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from corral.core.wire.issues import NUMBERS_MAX, LabelKind
+from corral.runner.forge.writer_access import REMEDY
 
 _LISTED_MAX: Final = 200
 
@@ -48,7 +49,7 @@ class Reading(NamedTuple):
     labelling: str = ""
     time: str = ""
     is_by_writer: bool | None = False  # the labelling; None if the forge does not say
-    is_writers_issue: bool = False
+    is_writers_issue: bool | None = False  # likewise
 
 
 class Findings(NamedTuple):
@@ -66,6 +67,7 @@ class Event(NamedTuple):
     key: str
     number: int = 0
     text: str = ""
+    time: str = ""  # of the labelling that hands an issue over
 
 
 def is_old(record: LabelRecord, number: int, time: str) -> bool:
@@ -104,7 +106,7 @@ def _judge_labelling(record: LabelRecord, reading: Reading, project: str) -> Eve
     if reading.is_by_writer is False or is_old(record, number, reading.time):
         return None
     if reading.is_by_writer and reading.is_writers_issue:
-        return Event(LabelKind.ADDED, reading.labelling, number)
+        return Event(LabelKind.ADDED, reading.labelling, number, time=reading.time)
     why = "its author is not known to be a writer, and could change the text afterwards"
     if reading.is_by_writer is None:
         why = "the forge does not say whether the person who added it may write"
@@ -112,6 +114,8 @@ def _judge_labelling(record: LabelRecord, reading: Reading, project: str) -> Eve
         f"Issue {number}: it has got the label `{record.label}`. I did not start, because {why}. "
         f"Read it, and to hand it over, send `!issue {number}` in the project {project}."
     )
+    if None in (reading.is_by_writer, reading.is_writers_issue):
+        text += f" To let Corral know who may write, {REMEDY}."
     return Event(LabelKind.NOTICE, reading.labelling, number, text)
 
 

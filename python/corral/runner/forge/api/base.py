@@ -2,7 +2,7 @@
 
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any, ClassVar, Final
@@ -12,10 +12,12 @@ import aiohttp
 
 from corral.runner.forge.api.client import Client, ForgeError, convert_shape_errors
 from corral.runner.forge.facts import (
+    TIME_FORMAT,
     Check,
     CheckState,
     Comment,
     DiscussionPart,
+    History,
     Issue,
     Labelling,
     Pull,
@@ -152,6 +154,16 @@ class Forge(ABC):
             self._writers[login] = await self._request_may_write(login)
         return self._writers[login]
 
+    async def knows_writers(self) -> bool:
+        """Whether `may_write` can prove that somebody else is a writer."""
+        await self.read_repository()  # a token without any access has another fault
+        owner = self.route["repository"].partition("/")[0]
+        return await self.may_write(owner) is not None
+
+    async def add_review_times(self, pull: Pull, comments: Sequence[Comment]) -> Sequence[Comment]:
+        """Return the comments with `updated` set, where that needs requests of its own."""
+        return comments
+
     @abstractmethod
     def locate_api(self) -> str:
         """Return the repository's URL in the API."""
@@ -221,6 +233,10 @@ class Forge(ABC):
         """Return an issue, or None if it is missing, confidential or really a pull request."""
 
     @abstractmethod
+    async def read_history(self, subject: Issue | Pull) -> History:
+        """Return the last edits of the title and the description, as far as the forge has them."""
+
+    @abstractmethod
     async def list_labelled_issues(self, label: str) -> list[Issue]:
         """Return the open issues that have this label, except the confidential ones.
 
@@ -254,7 +270,12 @@ async def list_missing_checks(
 
 def format_time(time: str) -> str:
     """Convert an ISO 8601 time to UTC in one fixed format, so that times sort as text."""
-    return datetime.fromisoformat(time).astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return datetime.fromisoformat(time).astimezone(UTC).strftime(TIME_FORMAT)
+
+
+def read_time(item: Any, key: str) -> str:
+    """Return `format_time` of an object's field, or "" if it is missing."""
+    return format_time(item[key]) if item.get(key) else ""
 
 
 def is_about_label(event: Any, label: str) -> bool:

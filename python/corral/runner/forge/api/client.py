@@ -3,6 +3,7 @@
 import contextlib
 import json
 from collections.abc import AsyncIterator, Iterator, Mapping
+from email.utils import mktime_tz, parsedate_tz
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import urlencode, urljoin
@@ -97,6 +98,12 @@ class Client:
     def wait_s(self) -> float:
         """The seconds that are left of a wait that the forge has asked for."""
         return max(0, self._paused_until_s - mono_s())
+
+    @property
+    def forge_time_s(self) -> int:
+        """The forge's own clock at its first response, in Unix seconds, or 0 if it did not say."""
+        parts = parsedate_tz(self.first_date)
+        return mktime_tz(parts) if parts else 0
 
     async def call(self, method: str, path: str, body: object = None, **query: object) -> Any:
         """Send one request, with `body` as JSON, and return the parsed response."""

@@ -1,6 +1,7 @@
 """The `Forge` for Gitea and Forgejo."""
 
 import re
+from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
@@ -11,6 +12,7 @@ from corral.runner.forge.api import gitea_conflicts, gitea_rules, github_formats
 from corral.runner.forge.api.base import (
     Forge,
     format_place,
+    format_time,
     keep_latest,
     list_missing_checks,
     sort_comments,
@@ -22,6 +24,8 @@ from corral.runner.forge.facts import (
     CheckState,
     Comment,
     DiscussionPart,
+    Edit,
+    History,
     Issue,
     Labelling,
     Pull,
@@ -30,11 +34,14 @@ from corral.runner.forge.facts import (
 from corral.runner.forge.routes import ForgeRoute
 
 JOB_SEARCH_MAX: Final = 20
+READERS_ASSIGNABLE_SINCE: Final = 29  # Gitea's major version
 _WRITING: Final = ("write", "admin", "owner")
 _VERDICTS: Final = {
     "APPROVED": ReviewVerdict.APPROVED,
     "REQUEST_CHANGES": ReviewVerdict.CHANGES_REQUESTED,
 }
+_GITEA_VERSION: Final = re.compile(r"v?([1-9]\d{0,3})\.\d+\.\d")
+_FORGEJO_VERSION: Final = re.compile(r"[+~-]gitea-1\.\d")
 _JOB_PAGE: Final = re.compile(r"(/actions/runs/\d+)/jobs/(\d+)$")
 _TRIGGER_SUFFIX: Final = re.compile(r" \(\w+\)$")
 _PULL_SUFFIX: Final = re.compile(r" \(pull_request\w*\)$")
@@ -50,6 +57,7 @@ class Gitea(Forge):
     def __init__(self, http: aiohttp.ClientSession, route: ForgeRoute) -> None:
         super().__init__(http, route)
         self._assignees: list[Any] | None = None
+        self._version: str | None = None
         self._conflicts: dict[tuple[str, str, str], bool | None] = {}
 
     def locate_api(self) -> str:
@@ -71,27 +79,52 @@ class Gitea(Forge):
         return parse_login(own[0]) if len(own) == 1 else ""
 
     async def _request_may_write(self, login: str) -> bool | None:
-        """Ask whether an account may write, or infer it from the repository's assignees and teams.
+        """Ask whether an account may write, or infer it from the repository's assignees.
 
-        Only an administrator may ask directly. The assignees are the writers and the members of the
-        repository's teams, so an assignee is a writer if all of those teams may write.
+        Only an administrator may ask about somebody else. Every writer can be assigned.
         """
         assignees = {user["login"].lower() for user in await self._list_assignees()}
-        if assignees and login.lower() not in assignees:
+        is_unlisted = bool(assignees) and login.lower() not in assignees
+        if is_unlisted and await self._has_classic_assignees():
             return False
         path = f"/collaborators/{quote(login, safe='')}/permission"
         if access := await self.client.read_if_allowed(path):
             return access["permission"] in _WRITING
-        if not assignees:
-            return None
+        if is_unlisted:
+            return False
+        return True if await self._are_assignees_writers() else None
+
+    async def knows_writers(self) -> bool:
+        repository = await self.read_repository()
+        if (repository.get("permissions") or {}).get("admin"):
+            return True
+        return await self._are_assignees_writers()
+
+    async def _are_assignees_writers(self) -> bool:
+        """Whether every assignee is proved to write, because all of the repository's teams may."""
+        if not (await self._list_assignees() and await self._has_classic_assignees()):
+            return False
         try:
             teams = await self.client.call("GET", "/teams")
         except ForgeError as error:
             if not error.is_refusal:
                 raise
-            is_personal = error.status == HTTPStatus.METHOD_NOT_ALLOWED
-            return True if is_personal else None
-        return True if all(map(_may_team_write, teams)) else None
+            return error.status == HTTPStatus.METHOD_NOT_ALLOWED  # a person's repository has none
+        return all(map(_may_team_write, teams))
+
+    async def _has_classic_assignees(self) -> bool:
+        """Whether the assignees are known to be exactly the writers and the teams' members.
+
+        That holds for Forgejo, whose version ends like `+gitea-1.22.0`. Gitea 29 adds read-only
+        collaborators, and hides some teams.
+        """
+        if self._version is None:
+            about = await self.client.read_if_allowed(f"{self.route['url']}/api/v1/version")
+            self._version = str(about.get("version")) if isinstance(about, dict) else ""
+        if _FORGEJO_VERSION.search(self._version):
+            return True
+        version = _GITEA_VERSION.match(self._version)
+        return version is not None and int(version[1]) < READERS_ASSIGNABLE_SINCE
 
     async def _list_assignees(self) -> list[Any]:
         """Return the users who can be assigned in the repository, which are requested once."""
@@ -300,7 +333,7 @@ class Gitea(Forge):
             verdict = _VERDICTS.get(item["state"], ReviewVerdict.COMMENTED)
             if item["dismissed"]:
                 verdict = ReviewVerdict.DISMISSED
-            review = parse_comment(item, "review")._replace(verdict=verdict)
+            review = parse_comment(item, "review")._replace(verdict=verdict, updated="")
             comments.append(review)
             if item["comments_count"]:
                 with self._reading_part(DiscussionPart.THREADS):
@@ -309,6 +342,35 @@ class Gitea(Forge):
         # Only a thread's first comment says that it is resolved.
         resolved = {comment.thread for comment in comments if comment.is_resolved}
         return [c._replace(is_resolved=c.thread in resolved) for c in comments]
+
+    async def add_review_times(self, pull: Pull, comments: Sequence[Comment]) -> Sequence[Comment]:
+        """Take each review's times from its event in the timeline, or else call them unknown.
+
+        A review's own times miss its edits, and can be those of its draft.
+        """
+        events = {}
+        if any(comment.verdict for comment in comments):
+            with self._reading_part(DiscussionPart.REVIEWS):
+                for event in await self._list_events(pull.number, "review"):
+                    times = (format_time(event["created_at"]), format_time(event["updated_at"]))
+                    events[f"review-{event['review_id']}"] = times
+        dated = []
+        for comment in comments:
+            submitted, edited = events.get(comment.review or comment.id, ("", ""))
+            if comment.verdict:
+                dated.append(comment._replace(updated=edited))
+            elif comment.review and not (submitted and comment.updated):
+                dated.append(comment._replace(updated=""))
+            else:
+                dated.append(comment._replace(updated=max(comment.updated, submitted)))
+        return dated
+
+    async def read_history(self, subject: Issue | Pull) -> History:
+        """Return the title's last edit. A description's edit leaves no event."""
+        event = await self._find_last_event(subject.number, "change_title")
+        if not event:
+            return History()
+        return History([Edit(format_time(event["created_at"]), parse_login(event["user"]))])
 
     async def read_issue(self, number: int) -> Issue | None:
         item = await self._read_issues(f"/issues/{number}")

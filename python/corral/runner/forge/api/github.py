@@ -6,7 +6,7 @@ from urllib.parse import quote, urlsplit
 
 import aiohttp
 
-from corral.runner.forge.api.base import Forge, format_place, sort_comments
+from corral.runner.forge.api.base import Forge, format_place, format_time, read_time, sort_comments
 from corral.runner.forge.api.client import (
     PAGES_MAX,
     RATE_LIMIT_DEFAULT_S,
@@ -26,6 +26,8 @@ from corral.runner.forge.facts import (
     Check,
     Comment,
     DiscussionPart,
+    Edit,
+    History,
     Issue,
     Labelling,
     Pull,
@@ -39,11 +41,17 @@ _VERDICTS: Final = {
     "DISMISSED": ReviewVerdict.DISMISSED,
 }
 _GRAPHQL_REFUSALS: Final = ("FORBIDDEN", "INSUFFICIENT_SCOPES", "NOT_FOUND")
+_EDIT_FIELDS: Final = "lastEditedAt editor { login }"
+_COMMENT_FIELDS: Final = f"id isMinimized {_EDIT_FIELDS}"
 _NODE_FIELDS: Final = {
-    "comments": "id isMinimized",
-    "reviews": "id isMinimized",
-    "reviewThreads": "isResolved comments(first: 100) { nodes { id isMinimized } }",
+    "comments": _COMMENT_FIELDS,
+    "reviews": _COMMENT_FIELDS,
+    "reviewThreads": f"isResolved comments(first: 100) {{ nodes {{ {_COMMENT_FIELDS} }} }}",
 }
+_HISTORY_FIELDS: Final = (
+    f"createdAt {_EDIT_FIELDS} timelineItems(itemTypes: [RENAMED_TITLE_EVENT], last: 1) "
+    "{ nodes { ... on RenamedTitleEvent { createdAt actor { login } } } }"
+)
 
 
 def locate_root(url: str) -> str:
@@ -153,20 +161,17 @@ class GitHub(Forge):
         lists = {"comments": plain, "reviews": reviews, "reviewThreads": inline}
         names = [name for name, items in lists.items() if items]
         nodes = await self._read_nodes("pullRequest", pull.number, names)
-        hidden = {node["id"] for node in nodes if node.get("isMinimized")}
-        resolved = {node["id"]: node.get("isResolved") for node in nodes}
         unsent = {review["id"] for review in reviews if review["state"] == "PENDING"}
-        comments = [parse_comment(i, "comment") for i in plain if i["node_id"] not in hidden]
-        comments += [
-            _parse_review(review, is_hidden=review["node_id"] in hidden)
-            for review in reviews
-            if review["id"] not in unsent
-        ]
-        comments += [
-            _parse_inline(item, resolved.get(item["node_id"]))
-            for item in inline
-            if item["node_id"] not in hidden and item["pull_request_review_id"] not in unsent
-        ]
+        submitted = {review["id"]: read_time(review, "submitted_at") for review in reviews}
+        comments = _parse_plain_comments(plain, nodes)
+        for review in reviews:
+            if review["id"] not in unsent:
+                comments.append(_parse_review(review, nodes.get(review["node_id"], {})))
+        for item in inline:
+            node = nodes.get(item["node_id"], {})
+            review_id = item["pull_request_review_id"]
+            if not node.get("isMinimized") and review_id not in unsent:
+                comments.append(_parse_inline(item, node, submitted.get(review_id, "")))
         return sort_comments(comments)
 
     async def _list_part(self, part: DiscussionPart, path: str) -> list[Any]:
@@ -183,6 +188,19 @@ class GitHub(Forge):
             return None
         return None if item.get("pull_request") else parse_issue(item)
 
+    async def read_history(self, subject: Issue | Pull) -> History:
+        kind = "pullRequest" if isinstance(subject, Pull) else "issue"
+        fields = await self._query_graphql(kind, subject.number, _HISTORY_FIELDS)
+        if not fields.get("timelineItems"):
+            return History()
+        edits = [
+            Edit(format_time(rename["createdAt"]), parse_login(rename["actor"]))
+            for rename in fields["timelineItems"]["nodes"]
+        ]
+        if edit := _parse_edit(fields):
+            edits.append(edit)
+        return History(edits, format_time(fields["createdAt"]))
+
     async def list_labelled_issues(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="open", labels=label)
         return parse_labelled_issues(items, label)
@@ -195,14 +213,14 @@ class GitHub(Forge):
     async def list_issue_comments(self, issue: Issue) -> list[Comment]:
         items = await self.client.read_pages(f"/issues/{issue.number}/comments")
         nodes = await self._read_nodes("issue", issue.number, ["comments"] if items else [])
-        hidden = {node["id"] for node in nodes if node["isMinimized"]}
-        return [parse_comment(item, "comment") for item in items if item["node_id"] not in hidden]
+        return _parse_plain_comments(items, nodes)
 
-    async def _read_nodes(self, kind: str, number: int, names: list[str]) -> list[Any]:
-        """Return what only GraphQL says about comments: `isMinimized`, and a thread's `isResolved`.
+    async def _read_nodes(self, kind: str, number: int, names: list[str]) -> dict[str, Any]:
+        """Return what only GraphQL says about comments, by their node ids.
 
-        `kind` is `issue` or `pullRequest`, and `names` are the keys of `_NODE_FIELDS` to read. The
-        result is empty if the token may not use GraphQL.
+        That is `isMinimized`, the last edit, and a thread's `isResolved`. `kind` is `issue` or
+        `pullRequest`, and `names` are the keys of `_NODE_FIELDS` to read. The result is empty if
+        the token may not use GraphQL.
         """
         nodes = []
         cursors: dict[str, str | None] = dict.fromkeys(names)
@@ -221,7 +239,7 @@ class GitHub(Forge):
                     nodes += _flatten_threads(page["nodes"])
                     if page["pageInfo"]["hasNextPage"]:
                         cursors[name] = page["pageInfo"]["endCursor"]
-        return nodes
+        return {node["id"]: node for node in nodes}
 
     async def _query_graphql(
         self, kind: str, number: int, fields: str, **cursors: str | None
@@ -294,20 +312,51 @@ def _parse_conflict(item: Any) -> bool | None:
     return None
 
 
-def _parse_review(item: Any, *, is_hidden: bool) -> Comment:
-    """Convert a review to a `Comment`. A minimized one loses its text, but keeps its verdict."""
+def _parse_edit(node: Any) -> Edit | None:
+    """Return the last edit of a GraphQL object's text, or None if it names none."""
+    time = read_time(node, "lastEditedAt")
+    return Edit(time, parse_login(node.get("editor"))) if time else None
+
+
+def _parse_plain_comments(items: list[Any], nodes: dict[str, Any]) -> list[Comment]:
+    """Convert the comments that are not minimized. `nodes` are from `_read_nodes`."""
+    comments = []
+    for item in items:
+        node = nodes.get(item["node_id"], {})
+        if not node.get("isMinimized"):
+            comments.append(parse_comment(item, "comment")._replace(edit=_parse_edit(node)))
+    return comments
+
+
+def _parse_review(item: Any, node: Any) -> Comment:
+    """Convert a review to a `Comment`. A minimized one loses its text, but keeps its verdict.
+
+    Only its GraphQL `node` says whether it was edited.
+    """
     review = parse_comment(item, "review")
-    verdict = _VERDICTS.get(item["state"], ReviewVerdict.COMMENTED)
-    return review._replace(verdict=verdict, text="" if is_hidden else review.text)
+    edit = _parse_edit(node)
+    if "lastEditedAt" in node:
+        review = review._replace(updated=edit.time if edit else review.time)
+    return review._replace(
+        verdict=_VERDICTS.get(item["state"], ReviewVerdict.COMMENTED),
+        text="" if node.get("isMinimized") else review.text,
+        edit=edit,
+    )
 
 
-def _parse_inline(item: Any, is_resolved: bool | None) -> Comment:
-    """Convert a review's comment on the code to a `Comment`."""
+def _parse_inline(item: Any, node: Any, submitted: str) -> Comment:
+    """Convert a comment on the code. Nobody else saw it before its review was `submitted`."""
     review = item["pull_request_review_id"]
-    return parse_comment(item, "inline")._replace(
+    comment = parse_comment(item, "inline")
+    if review and not submitted:
+        comment = comment._replace(updated="")
+    elif comment.updated:
+        comment = comment._replace(updated=max(comment.updated, submitted))
+    return comment._replace(
+        edit=_parse_edit(node),
         place=format_place(item["path"], item.get("line") or item.get("original_line")),
         review=f"review-{review}" if review else "",
         thread=f"inline-{item.get('in_reply_to_id') or item['id']}",
-        is_resolved=is_resolved,
+        is_resolved=node.get("isResolved"),
         is_outdated=item.get("line") is None and item.get("subject_type") != "file",
     )

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from corral.runner.forge.api.base import DELETED_USER, format_time, is_about_label
+from corral.runner.forge.api.base import DELETED_USER, format_time, is_about_label, read_time
 from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Labelling, Pull
 
 _STATUS_STATES: Final = {
@@ -87,6 +87,7 @@ def parse_comment(item: Any, kind: str) -> Comment:
         author=parse_login(item["user"]),
         text=item.get("body") or "",
         is_bot=_is_bot(item["user"]),
+        updated=read_time(item, "updated_at"),
     )
 
 

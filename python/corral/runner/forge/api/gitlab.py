@@ -21,6 +21,8 @@ from corral.runner.forge.facts import (
     Check,
     Comment,
     DiscussionPart,
+    Edit,
+    History,
     Issue,
     Labelling,
     Pull,
@@ -33,6 +35,11 @@ CHILD_DEPTH_MAX: Final = 2  # GitLab's own limit
 _COMPARING: Final = ("unchecked", "checking", "preparing", "cannot_be_merged_recheck")
 # Also in code blocks, because versions disagree on where those end. A path is no action.
 _QUICK_ACTION: Final = re.compile(r"^([^\S\n]*)(?=/\w+(?![\w/.]))", re.MULTILINE)
+_HISTORY_QUERY: Final = (
+    "query($path: ID!, $iid: String!) { project(fullPath: $path) { workItems(iid: $iid) { nodes { "
+    "createdAt widgets { ... on WorkItemWidgetDescription { lastEditedAt lastEditedBy { username } "
+    "} } } } } }"
+)
 
 
 class GitLab(Forge):
@@ -230,6 +237,41 @@ class GitLab(Forge):
             return None
         return _parse_issue(item)._replace(is_by_bot=await self._is_by_bot(item))
 
+    async def read_history(self, subject: Issue | Pull) -> History:
+        """Return an issue's last edits. Only writers and its author can edit a merge request.
+
+        A description's system note can be missing, so it serves only if GraphQL does not.
+        """
+        if isinstance(subject, Pull):
+            return History()
+        history = await self._query_history(subject.number)
+        try:
+            discussions = await self.client.read_pages(f"/issues/{subject.number}/discussions")
+        except ForgeError as error:
+            if not error.is_refusal:
+                raise
+            return History(history.edits)
+        texts = ["title"] if history.created else ["title", "description"]
+        noted = [gitlab_notes.find_last_edit(discussions, text) for text in texts]
+        return history._replace(edits=[*history.edits, *filter(None, noted)])
+
+    async def _query_history(self, number: int) -> History:
+        """Return the last edit of an issue's description, or nothing if GraphQL refuses."""
+        variables = {"path": self.route["repository"], "iid": str(number)}
+        query = {"query": _HISTORY_QUERY, "variables": variables}
+        try:
+            response = await self.client.call("POST", f"{self.route['url']}/api/graphql", query)
+        except ForgeError as error:
+            if error.is_temporary:
+                raise
+            return History()
+        project = (response.get("data") or {}).get("project") or {}
+        for item in filter(None, (project.get("workItems") or {}).get("nodes") or ()):
+            for widget in item["widgets"] or ():
+                if "lastEditedAt" in widget and not response.get("errors"):
+                    return History(_list_edits(widget), format_time(item["createdAt"]))
+        return History()
+
     async def list_labelled_issues(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="opened", labels=label)
         issues = [_parse_issue(item) for item in items if not item["confidential"]]
@@ -268,6 +310,14 @@ class GitLab(Forge):
             profile = await self.client.read_if_allowed(f"{self._root}/users/{user['id']}")
             self._bots[login] = bool(profile and profile.get("bot"))
         return self._bots[login]
+
+
+def _list_edits(widget: Any) -> list[Edit]:
+    """Return the last edit in a work item's description widget, if there is one."""
+    if not widget["lastEditedAt"]:
+        return []
+    editor = _parse_author({"author": widget["lastEditedBy"]})
+    return [Edit(format_time(widget["lastEditedAt"]), editor)]
 
 
 def _list_authors(discussions: list[Any]) -> list[Any]:

@@ -3,14 +3,15 @@
 from datetime import datetime
 from typing import Any, Final
 
-from corral.runner.forge.api.base import format_place, format_time
-from corral.runner.forge.facts import Comment, ReviewVerdict
+from corral.runner.forge.api.base import format_place, format_time, read_time
+from corral.runner.forge.facts import Comment, Edit, ReviewVerdict
 
 REVIEW_SPAN_S: Final = 30
 _SYSTEM_NOTES: Final = {
     ReviewVerdict.APPROVED: "approved this merge request",
     ReviewVerdict.CHANGES_REQUESTED: "requested changes",
 }
+_EDIT_NOTES: Final = {"title": "changed title from", "description": "changed the description"}
 
 
 def is_shown(note: Any) -> bool:
@@ -38,9 +39,21 @@ def parse_discussions(discussions: list[Any], head: str = "") -> list[Comment]:
                 is_resolved=bool(note.get("resolved")),
                 # A push moves a position to the new head, unless its line has changed.
                 is_outdated=position.get("head_sha", head) != head,
+                updated=read_time(note, "updated_at"),
             )
             comments.append(comment)
     return comments
+
+
+def find_last_edit(discussions: list[Any], text: str) -> Edit | None:
+    """Return the last edit that a system note records. `text` is `title` or `description`."""
+    edits = [
+        Edit(format_time(note["created_at"]), note["author"]["username"])
+        for discussion in discussions
+        for note in discussion["notes"]
+        if note["system"] and note["body"].removeprefix("<p>").startswith(_EDIT_NOTES[text])
+    ]
+    return edits[-1] if edits else None
 
 
 def group_reviews(comments: list[Comment]) -> list[Comment]:
