@@ -17,7 +17,7 @@ completions() {
         console) candidates='--dir --port' ;;
         service) candidates='install restart status uninstall --dir' ;;
         setup) candidates='--test' ;;
-        up) candidates='redis runner daemon --bridge --acp --preset --mode --auto-continue --task-cost-max --allow-always --allow-mode --mcp-config --a2a --model-url --model --system --transcriber --env --env-file --add --dir --print-dir --agent --server' ;;
+        up) candidates='redis runner daemon --bridge --acp --preset --mode --auto-continue --task-cost-max --no-task-cost-max --allow-always --allow-mode --mcp-config --a2a --model-url --model --system --transcriber --env --env-file --add --dir --print-dir --agent --server' ;;
         vm) candidates='list image run prove debug host --seed --container --driver --side-by-side' ;;"
     case ${1-} in
         bash)

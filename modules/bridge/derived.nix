@@ -15,13 +15,16 @@ let
       lib.optionals config.services.a2a-gateway.enable (lib.attrValues gateway.agents)
     );
 
-  # Defaults for an agent behind this host's gateway. Its limits come from its card.
-  gatewayDefaults =
+  # Defaults for an agent, which may be behind this host's gateway. Its timeouts come from its card.
+  agentDefaults =
     url:
     let
       served = findServed url;
+      # The limit covers only what the agent's runner reports as counted on an API key.
+      mayBeCounted = served == null || config.services.cowboy.agents.${served.name}.isolate or true;
     in
-    lib.optionalAttrs (served != null && served.description != "") {
+    lib.optionalAttrs mayBeCounted { daily_cost_max = 100; }
+    // lib.optionalAttrs (served != null && served.description != "") {
       inherit (served) description;
     };
 
@@ -149,7 +152,7 @@ rec {
 
   agentSettings =
     agent: options:
-    gatewayDefaults options.url
+    agentDefaults options.url
     // withoutUnset (
       removeAttrs options [
         "name"

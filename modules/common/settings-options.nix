@@ -24,6 +24,7 @@ let
       list = types.listOf (typeOf schema.of);
       map = types.attrsOf (typeOf schema.of);
       inherit (types) number;
+      numberOrFalse = types.either types.number (types.enum [ false ]);
       record = types.submodule { options = lib.mapAttrs (_: optionOf) schema.settings; };
       string = types.str;
     }

@@ -85,8 +85,8 @@ in
       example = true;
       description = ''
         Whether a coding agent gets, as defaults, what `corral up --unattended` saves: `isolate`, a
-        `mode` in which a model reviews commands, `auto_continue`, a long `turn_timeout_s`, its only
-        project as `default_project`, and `task_cost_max` if `apis` has its model's API key.
+        `mode` in which a model reviews commands, `auto_continue`, a long `turn_timeout_s`, and its
+        only project as `default_project`.
       '';
     };
     isolate = mkOption {

@@ -78,8 +78,9 @@ let
     let
       runner = derived.runnerOf options source;
       place = if source.runner == null then "runner" else "sources.${source.name}.runner";
+      cap = runner.task_cost_max or null;
     in
-    lib.optionals (runner.task_cost_max or null != null) (
+    lib.optionals (builtins.isInt cap || builtins.isFloat cap) (
       map (text: "${place}.task_cost_max: cannot be enforced: ${text}") (
         obstaclesToCounting options runner
       )

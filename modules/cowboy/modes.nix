@@ -33,9 +33,6 @@ let
   isUnasked = mode: lib.any (one: lib.elem (one.freedom.${mode} or null) unasked) candidates;
 in
 {
-  # The variable with the key of the vendor's own provider, or null if any provider may serve it.
-  keyVariable = presets.${toString name}.key_variable or null;
-
   # The first mode in which the agent approves tool calls by itself, or null.
   firstUnasked = lib.findFirst isUnasked null (
     [ first ] ++ lib.optionals (runner.modes != null) runner.modes

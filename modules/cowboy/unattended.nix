@@ -5,7 +5,6 @@ agent:
 let
   saved = lib.importJSON ../../python/corral/local/config/unattended.json;
   modes = import ./modes.nix { inherit lib; } config;
-  billing = import ./billing.nix { inherit lib; };
 
   mode = modes.withFreedom saved.freedom;
   projects = lib.attrNames (lib.defaultTo { } config.projects);
@@ -20,7 +19,6 @@ in
 {
   config = lib.mkMerge [
     (defaultsIf true saved.always)
-    (defaultsIf (billing.isByUse agent config) saved.billed_by_use)
     (defaultsIf (mode != null && !modes.isChosenByVariable) { inherit mode; })
     (defaultsIf (lib.length projects == 1) { default_project = lib.head projects; })
   ];

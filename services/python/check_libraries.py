@@ -66,9 +66,10 @@ def check_cryptography() -> None:
 def check_genai_prices() -> None:
     from corral.runner.network.counting.usage import Usage
     from corral.runner.spending.prices import PriceList
+    from corral.runner.spending.rates import Basis
 
     usage = Usage("claude-opus-5-5", input_tokens=1000)
-    assert asyncio.run(PriceList({}).price(usage)).is_known
+    assert asyncio.run(PriceList({}).price(usage)).basis is Basis.KNOWN
 
 
 def check_hiredis() -> None:

@@ -152,7 +152,7 @@ async def test_one_message_becomes_a_pushed_branch(
         *options, "--homeserver=http://127.0.0.1:8008", "--password-file=~/password"
     ) as up:
         has_key = variable.endswith("API_KEY")
-        spending = "estimated cost of 25 USD" if has_key else "No budget stops a running turn"
+        spending = "estimated cost of 25 USD" if has_key else "not apply to a subscription"
         assert spending in shell.printed
         give_rights(lab, shell, base)
         room = await accept_chat(alice)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from corral.runner.spending.account import Terms
 from corral.runner.spending.meter import Accounts
 from corral.runner.spending.prices import PriceList
 from tests.bench.figures import take_median
@@ -49,7 +50,8 @@ async def main():
     before = read_mib()
     from corral.runner.network.counting import counter, requests
     from corral.runner.spending import meter, prices
-    accounts = meter.Accounts(pathlib.Path(sys.argv[1]), prices.PriceList(dict()).price, None)
+    price = prices.PriceList(dict()).price
+    accounts = meter.Accounts(pathlib.Path(sys.argv[1]), price, meter.Terms())
     one = accounts.open_meter(lambda *_: None)
     await one.start("task")
     request = requests.ModelRequest("POST", "/v1/messages", b'{{"model": "{MODEL}"}}', 1000)
@@ -140,7 +142,9 @@ async def start_client(sandbox, port, meter):
 
 async def compare(rounds, folder, sandbox, port):
     """The two sides alternate, so both see the same load."""
-    meter = Accounts(folder, PriceList({}).price, CAP_MICROS).open_meter(lambda *_: None)
+    meter = Accounts(folder, PriceList({}).price, Terms(CAP_MICROS, is_strict=True)).open_meter(
+        lambda *_: None
+    )
     await meter.start("task")
     runs = []
     async with (

@@ -27,6 +27,7 @@ MODELS = {
 }
 # The Nix store is public. A secret needs a hand-written option that passes it as a credential.
 SECRET_FORMATS = ("password", "path")
+NUMBER_OR_FALSE = ["number", False, "null"]
 
 
 def resolve(schema, definitions):
@@ -40,6 +41,8 @@ def resolve(schema, definitions):
 def describe_type(schema, definitions):
     schema = resolve(schema, definitions)
     kind = schema.get("type", "any")
+    if [one.get("const", one.get("type")) for one in schema.get("anyOf", [])] == NUMBER_OR_FALSE:
+        return {"type": "numberOrFalse"}
     if "enum" in schema or "const" in schema:
         return {"type": "enum", "choices": schema.get("enum") or [schema["const"]]}
     if "properties" in schema:

@@ -61,18 +61,28 @@ def declare(*, unattended):
     return host(f"services.cowboy.agents = builtins.fromJSON ''{json.dumps(agents)}'';")
 
 
-def test_the_option_sets_what_the_flag_saves(tmp_path):
+def test_the_option_sets_what_the_flag_saves():
     wanted = f"{{ runners = {RUNNERS}; failed = {hosts.FAILED}; }}"
     modules = {"off": declare(unattended=False), "on": declare(unattended=True)}
     found = hosts.evaluate(modules, wanted)
     assert found["on"]["failed"] == []
-    for name, (runner, _, variable) in AGENTS.items():
-        (tmp_path / "env").write_text(f"{variable}=dummy\n")
-        table = runner | {"isolate": True, "env_files": ["env"]}
-        saved = choose_settings(table, tmp_path)
+    for name, (runner, _, _) in AGENTS.items():
+        saved = choose_settings(runner | {"isolate": True})
         assert found["on"]["runners"][name] == found["off"]["runners"][name] | saved, name
     claude = found["on"]["runners"]["claude"]
-    assert (claude["mode"], claude["task_cost_max"]) == ("auto", 25)
+    assert claude["mode"] == "auto"
+
+
+def test_an_agent_that_may_be_counted_gets_the_daily_limit():
+    text = """services.cowboy.agents = lib.genAttrs [ "on" "off" "plain" ] (name: {
+      isolate = name != "plain";
+      runner.preset = "claude";
+    });
+    services.a2a-bridge.agents.off.daily_cost_max = false;
+    services.a2a-bridge.agents.remote.url = "https://agents.example.org/remote/";"""
+    agents = hosts.one(host(text), BRIDGE)["agents"]
+    limits = {name: AgentSettings(**agent).daily_cost_max for name, agent in agents.items()}
+    assert limits == {"on": 100, "off": False, "plain": None, "remote": 100}
 
 
 def test_it_isolates_reaches_a_sources_runner_and_yields_to_any_value():
@@ -80,7 +90,7 @@ def test_it_isolates_reaches_a_sources_runner_and_yields_to_any_value():
       unattended = true;
       apis.anthropic.keyFile = "/run/key";
       sources.a2a.runner = {
-        preset = "claude"; turn_timeout_s = lib.mkDefault 60; task_cost_max = null;
+        preset = "claude"; turn_timeout_s = lib.mkDefault 60; task_cost_max = false;
       };
       sources.echo.runner.kind = "echo";
     };"""
@@ -92,7 +102,7 @@ def test_it_isolates_reaches_a_sources_runner_and_yields_to_any_value():
     assert (found["failed"], found["isolate"]) == ([], True)
     runner = found["runners"]["a"]
     assert (runner["mode"], runner["turn_timeout_s"]) == ("auto", 60)
-    assert "task_cost_max" not in runner
+    assert runner["task_cost_max"] is False
 
 
 @pytest.mark.parametrize(

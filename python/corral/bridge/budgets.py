@@ -4,7 +4,7 @@ import functools
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, time, timedelta, tzinfo
 from enum import StrEnum
 from typing import Any, Final
@@ -57,6 +57,7 @@ class Budgets:
     by_account: Mapping[Account, Budget] = field(default_factory=dict, hash=False)
     time_zone: str = "UTC"
     share: float = 1.0  # of what others have left of an unprompted budget, for one payer
+    daily_cost_max: Mapping[str, float] = field(default_factory=dict, hash=False)  # by agent
 
     def get(self, account: Account) -> Budget:
         return self.by_account.get(account) or self.by_account.get((account[0], ANY), Budget())
@@ -76,6 +77,8 @@ class Budgets:
 
     def limit(self, *scopes: Scope) -> bool:
         """Whether there is any limit in these scopes."""
+        if Scope.AGENT in scopes and self.daily_cost_max:
+            return True
         return any(
             scope in scopes and budget != Budget() for (scope, _), budget in self.by_account.items()
         )
@@ -119,8 +122,13 @@ class Spending:
     def __init__(self, budgets: Budgets, rows: Iterable[Mapping[str, Any]] = ()) -> None:
         self._budgets = budgets
         self.usage: defaultdict[Account, Usage] = defaultdict(Usage)
+        self.guessed: set[Account] = set()  # their cost includes a guess
+        self._billed: defaultdict[str, float] = defaultdict(float)  # by agent
         for row in rows:
+            self._billed[row["ghost"]] += row.get("billed_cost", 0)
             for account in accounts_of(row["ghost"], row["payer"], unprompted=row["unprompted"]):
+                if row.get("is_guess"):
+                    self.guessed.add(account)
                 usage = self.usage[account]
                 usage.runs += row["runs"]
                 usage.run_time_s += row["run_time_s"]
@@ -130,6 +138,8 @@ class Spending:
     def get_budget(self, account: Account) -> Budget:
         """Return an account's limits. A share's depend on what the other payers have used."""
         scope, name = account
+        if scope is Scope.AGENT:
+            return self._get_agent_budget(name)
         if scope is not Scope.SHARE:
             return self._budgets.get(account)
         ghost = name.partition(" ")[0]
@@ -141,6 +151,16 @@ class Spending:
             cost=whole.cost - own.cost,
         )
         return self._budgets.compute_share(ghost, others)
+
+    def _get_agent_budget(self, ghost: str) -> Budget:
+        """`daily_cost_max` covers only billed calls, so any other cost raises the limit."""
+        budget = self._budgets.get((Scope.AGENT, ghost))
+        limit = self._budgets.daily_cost_max.get(ghost)
+        billed = self._billed[ghost]
+        if budget.cost is not None or limit is None or not billed:
+            return budget
+        other_cost = max(self.usage[Scope.AGENT, ghost].cost - billed, 0)
+        return replace(budget, cost=round(limit + other_cost, 6))
 
     def find_exhausted(
         self, accounts: Iterable[Account], measures: Collection[str] = MEASURES

@@ -495,7 +495,8 @@ class BridgeSettings(ServiceSettings):
         budgets = {
             account: Budget(**dict(limits)) for account, limits in configured.items() if limits
         }
-        return Budgets(budgets, self.time_zone, self.unprompted_share)
+        daily = {key: one.daily_cost_max for key, one in self.agents.items() if one.daily_cost_max}
+        return Budgets(budgets, self.time_zone, self.unprompted_share, daily_cost_max=daily)
 
     @property
     def loop_turns(self) -> int:

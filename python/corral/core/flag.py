@@ -16,7 +16,7 @@ class Flag:
     help: str
     _: KW_ONLY
     metavar: str = ""
-    negatable: bool = False  # it also has a `--no-` form
+    negatable: bool = False  # it also has a `--no-` form, which sets `false`
 
     @property
     def takes_path(self) -> bool:

@@ -11,7 +11,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
 from corral.core.flag import Flag
 from corral.core.system import sockets
@@ -30,6 +30,8 @@ SOURCES_MAX = 64
 PAYLOAD_CEILING_BYTES = 8 * 1024 * 1024
 ENVIRONMENT_MAX = 128
 ARGUMENTS_MAX = 256
+CAP_MIN_USD = 0.001
+CAP_MAX_USD = 1_000_000
 ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux allows 128 KiB per string
 # TAMQ accepts 8 KiB; the rest is for the turn id and the reply instructions.
 WAKE_CONTENT_MAX_BYTES = 7 * 1024
@@ -145,7 +147,7 @@ class _Model(BaseModel):
 
 
 class ModelPrice(_Model):
-    """A model's prices, in USD for a million tokens."""
+    """A model's prices in USD: for a million tokens, or for a thousand searches or requests."""
 
     input_mtok: float = Field(ge=0, le=1_000_000, description="Input that is not cached.")
     output_mtok: float = Field(ge=0, le=1_000_000, description="Output, with reasoning.")
@@ -158,17 +160,37 @@ class ModelPrice(_Model):
         le=1_000_000,
         description="Input that is written to the cache; null for `input_mtok`.",
     )
+    cache_write_1h_mtok: float | None = Field(
+        default=None,
+        ge=0,
+        le=1_000_000,
+        description="Input that is written to the cache for an hour; null for twice `input_mtok`.",
+    )
+    web_searches_kcount: float | None = Field(
+        default=None, ge=0, le=1_000_000, description="The fee for a thousand web searches."
+    )
+    requests_kcount: float | None = Field(
+        default=None, ge=0, le=1_000_000, description="The fee for a thousand requests."
+    )
+
+
+def _check_cap(value: object) -> object:
+    """Give one error instead of one for each alternative, and never take 0 for `false`."""
+    if value is None or value is False:
+        return value
+    if isinstance(value, int | float) and value is not True and CAP_MIN_USD <= value <= CAP_MAX_USD:
+        return value
+    raise ValueError(f"takes {CAP_MIN_USD} to {CAP_MAX_USD}, or false for no cap")
 
 
 _TaskCostMax = Annotated[
-    float | None,
+    Annotated[float, Field(ge=CAP_MIN_USD, le=CAP_MAX_USD)] | Literal[False] | None,
     Field(
-        ge=0.001,
-        le=1_000_000,
         description="A task is stopped at this estimated cost, in USD. Needs `isolate` and an API "
-        "key.",
+        "key. Unset: 25 where it has both. `false`: no cap.",
     ),
-    Flag("--task-cost-max", "stop a task at this cost; needs --isolate", metavar="USD"),
+    BeforeValidator(_check_cap),
+    Flag("--task-cost-max", "stop a task at this cost", metavar="USD", negatable=True),
 ]
 _Prices = Annotated[
     dict[Text, ModelPrice],

@@ -199,7 +199,7 @@ def _describe_cost(row: Row) -> dict[str, Any]:
     if amount is None:
         return {"cost": None, "cost_text": None}
     has_unpriced = bool(row.get("has_unpriced"))
-    text = format_cost(amount, has_unpriced=has_unpriced)
+    text = format_cost(amount, has_unpriced=has_unpriced, is_guess=bool(row.get("is_guess")))
     return {"cost": None if has_unpriced else amount, "cost_text": text}
 
 

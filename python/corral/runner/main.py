@@ -27,7 +27,7 @@ from corral.runner.prerequisites import (
     find_forks,
     find_missing,
     find_outdated,
-    find_uncapped,
+    list_uncounted,
     refuse_exposed_tokens,
     refuse_uncounted_caps,
 )
@@ -140,6 +140,8 @@ class _Runner:
         await server.start(runs.handle)
         starter.send_late_output(server.send)
         self._notifier.ready(f"serves {self._options.agent}")
+        for obstacle in list_uncounted(self._options.plans.values(), self._options.inheritance):
+            _log.info("default_cost_limits_off", why=obstacle)
         _log.info("runner_ready", agent=self._options.agent, runner=server.welcome.runner)
         self._ping_watchdog(loop)
         await self._stop.wait()
@@ -237,11 +239,10 @@ class _Runner:
         search_path = storable(options.inheritance.variables.get("PATH", ""))
         outdated = find_outdated(options.plans.values(), options.inheritance)
         restrictions = find_restrictions(options.plans.values())
-        uncapped = find_uncapped(options.plans.values(), options.inheritance)
         forks = find_forks(options.inheritance)
         scripts = self._list_script_warnings()
         prices = self._list_price_warnings()
-        warnings = [*outdated, *restrictions, *uncapped, *forks, *scripts, *prices][:FAULTS_MAX]
+        warnings = [*outdated, *restrictions, *forks, *scripts, *prices][:FAULTS_MAX]
         all_faults = [*faults, *self._list_disk_faults(), *self._list_forge_faults()]
         report = Report(search_path, all_faults, warnings, self._digest_settings())
         if report == self._reported:

@@ -89,22 +89,21 @@ def refuse_uncounted_caps(plans: Iterable[Plan], inheritance: Inheritance) -> No
     if _find_network(inheritance) is not None:
         return
     for plan in plans:
-        if isinstance(plan, ExecPlan | AcpPlan) and plan.task_cost_max is not None:
+        if isinstance(plan, ExecPlan | AcpPlan) and plan.task_cost_max:
             countable.check_cap(None, plan.command, plan.environment)
 
 
-def find_uncapped(plans: Iterable[Plan], inheritance: Inheritance) -> list[Finding]:
-    """Return a warning if an agent continues by itself without a cap, though it could have one."""
-    if _find_network(inheritance) is None:
-        return []
+def list_uncounted(plans: Iterable[Plan], inheritance: Inheritance) -> list[str]:
+    """Return why the default limits on spending do not apply to a coding or isolated agent."""
+    network = _find_network(inheritance)
+    obstacles = []
     for plan in plans:
-        if not isinstance(plan, AcpPlan) or plan.task_cost_max is not None:
+        if not isinstance(plan, ExecPlan | AcpPlan):
             continue
-        if plan.auto_continue and countable.is_billed_by_use(plan.command, plan.environment):
-            text = "with auto_continue and no task_cost_max, one task can spend without a limit"
-            hint = "set task_cost_max = 25, in USD, or pass --task-cost-max 25"
-            return [warning("task_cost_max", "task_cost_unlimited", text, hint)]
-    return []
+        obstacle = countable.find_obstacle(network, plan.command, plan.environment)
+        if obstacle and (network or isinstance(plan, AcpPlan)):
+            obstacles.append(obstacle)
+    return list(dict.fromkeys(obstacles))
 
 
 def _find_network(inheritance: Inheritance) -> NetworkPlan | None:
@@ -148,7 +147,7 @@ def _check_isolation(plan: ExecPlan | AcpPlan, inheritance: Inheritance) -> Iter
     try:
         if inheritance.sandbox:
             inheritance.sandbox.isolate([], plan.command, plan.environment, None)
-        if plan.task_cost_max is not None:
+        if plan.task_cost_max:
             countable.check_cap(_find_network(inheritance), plan.command, plan.environment)
     except CorralError as error:
         yield _describe_fault("isolation", error.message, error.hint)

@@ -352,7 +352,7 @@ async def test_a_task_keeps_the_greatest_total_beside_its_progress(ends):
         assert "so far" in str(shown["artifacts"])
     await ends.call("CancelTask", id=task["id"])
     ended = await ends.outbox(entry, "cancelled", **total(8))
-    assert ended["metadata"][TASK_COST_KEY] == {"task": "t", "micros": 8, "has_unpriced": False}
+    assert ended["metadata"][TASK_COST_KEY] == json.loads(TaskCost("t", 8).encode())
 
 
 @pytest.mark.suite("quick")

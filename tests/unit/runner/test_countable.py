@@ -11,7 +11,9 @@ from corral.runner import prerequisites
 from corral.runner.environment import Inheritance
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.runner.spending.account import Terms
 from corral.runner.spending.countable import find_bypass
+from corral.runner.spending.counting import Counting
 from tests.unit.runner.test_plan import sources
 
 CLAUDE = ["claude-agent-acp"]
@@ -108,16 +110,25 @@ def test_the_doctor_reports_a_cap_without_a_key(plan):
 
 
 @pytest.mark.parametrize(
-    ("variables", "settings", "warns"),
+    ("variables", "settings", "terms"),
     [
-        (ANTHROPIC, {}, True),
-        (ANTHROPIC, {"task_cost_max": 25}, False),
-        (ANTHROPIC, {"auto_continue": False}, False),
-        (ANTHROPIC, {"is_isolated": False}, False),
-        ({"CLAUDE_CODE_OAUTH_TOKEN": "token"}, {}, False),
-        ({}, {}, False),
+        (ANTHROPIC, {}, Terms(25_000_000, is_billed=True)),
+        (ANTHROPIC, {"task_cost_max": 40}, Terms(40_000_000, is_strict=True, is_billed=True)),
+        (ANTHROPIC, {"task_cost_max": False}, Terms(is_billed=True)),
+        ({"CLAUDE_CODE_OAUTH_TOKEN": "token"}, {}, Terms()),
+        ({"CLAUDE_CODE_OAUTH_TOKEN": "token"}, {"task_cost_max": 1}, Terms(10**6, is_strict=True)),
     ],
 )
-def test_the_doctor_warns_of_auto_continue_without_a_possible_cap(plan, variables, settings, warns):
-    findings = prerequisites.find_uncapped(*plan(variables, **{"auto_continue": True} | settings))
-    assert [finding.code for finding in findings] == (["task_cost_unlimited"] if warns else [])
+def test_the_default_cap_is_for_an_api_key(plan, tmp_path, variables, settings, terms):
+    (only,), _ = plan(variables, **settings)
+    assert Counting(tmp_path, only).accounts.terms == terms
+
+
+@pytest.mark.parametrize("settings", [{}, {"task_cost_max": False}])
+@pytest.mark.parametrize(("is_isolated", "reason"), [(True, "no API key"), (False, "not isolated")])
+def test_the_default_cap_fails_no_start(plan, settings, is_isolated, reason):
+    planned = plan({}, is_isolated=is_isolated, **settings)
+    prerequisites.refuse_uncounted_caps(*planned)
+    assert not [one for one in prerequisites.find_missing(*planned) if "task_cost_max" in one.text]
+    (obstacle,) = prerequisites.list_uncounted(*planned)
+    assert reason in obstacle

@@ -18,7 +18,9 @@ from corral.local.servers.wait import until_true
 from corral.runner.network.counting import counter, responses
 from corral.runner.network.counting.requests import MEDIUM_TOKENS, ModelRequest
 from corral.runner.network.counting.usage import Usage
+from corral.runner.spending.account import Terms
 from corral.runner.spending.meter import RETENTION_S, Accounts
+from corral.runner.spending.rates import Basis, Price
 from tests.harness.counting import serve_in_process, start_armed
 
 TEXT = "word " * 8
@@ -77,6 +79,7 @@ OF_ANTHROPIC = CACHED._replace(cache_write_tokens=300, cache_write_1h_tokens=200
 OF_RESPONSES = CACHED._replace(service_tier="priority", web_searches=1)
 LONG = "x" * 2 * responses.LINE_MAX_BYTES
 CALL_MICROS = 3000
+DEFAULT = Terms(10**6, is_billed=True)
 REQUEST = json.dumps({"tools": [{"model": "decoy"}], "model": "asked", "input": "x" * 3950})
 
 
@@ -111,10 +114,13 @@ class Bench:
     async def price(self, usage):
         await self.may_price.wait()
         self.priced.append(usage._replace(api_url=""))
-        return usage.input_tokens + usage.output_tokens, usage.model != "new"
+        basis = {"new": Basis.NONE, "newer": Basis.GUESS}.get(usage.model, Basis.KNOWN)
+        return Price(usage.input_tokens + usage.output_tokens + usage.fee_micros, basis)
 
     def load(self, cap=None):
-        return Accounts(self.folder, self.price, cap)
+        """`cap` is the user's own, or else whole `Terms`."""
+        terms = cap if isinstance(cap, Terms) else Terms(cap, bool(cap), is_billed=True)
+        return Accounts(self.folder, self.price, terms)
 
     async def start(self, cap=None, task="task", grant=""):
         meter = self.load(cap).open_meter(lambda *change: self.changes.append(change))
@@ -224,7 +230,9 @@ def test_anthropics_own_compaction_and_fast_mode_are_reported():
     usage = steps[1] | {"iterations": steps, "speed": "fast"}
     reader = responses.ResponseReader()
     assert reader.feed(json.dumps({"type": "message", "model": "m", "usage": usage}).encode())
-    assert reader.report.usage == PLAIN._replace(speed="fast")
+    step = Usage("m", input_tokens=500, output_tokens=1000)
+    assert reader.report.usage == step._replace(speed="fast")
+    assert reader.report.other_attempts == [step]
 
 
 async def test_a_stream_without_usage_is_not_free(bench):
@@ -299,21 +307,25 @@ async def test_an_unreachable_server_costs_nothing(bench, unused_tcp_port):
         ("/v1/batches;/messages", {}, b"does not report its usage"),
         ("/v1/batches;/count_tokens", {}, b"does not report its usage"),
         ("/v1/responses", {"data": '{"backgroun\\u0064": true}'}, b"a background response"),
+        ("/v1/fine_tuning/jobs", {}, b"any amount"),
+        ("/v1/videos", {}, b"any amount"),
+        ("/v1/models/m:batchGenerateContent", {}, b"any amount"),
         (
-            "/v1/messages",
+            "/v1/responses",
             {"data": gzip.compress(b"{}"), "headers": {"Content-Encoding": "gzip"}},
             b"compressed",
         ),
     ],
 )
-async def test_only_a_cap_refuses_what_cannot_be_counted(bench, path, options, reason):
+async def test_only_the_users_cap_refuses_what_could_cost_any_amount(bench, path, options, reason):
     capped = await bench.start(cap=10**6)
     async with serve_in_process(bench.origin, capped.spec) as url:
         status, text = await bench.call(url, path, **options)
         assert (status, bench.served) == (402, 0)
         assert reason in text
         assert (await bench.call(url))[0] == 200
-    for spec in ((await bench.start()).spec, None):  # the second is a terminal's
+    others = [(await bench.start(cap)).spec for cap in (None, DEFAULT)]
+    for spec in (*others, None):  # the last is a terminal's
         async with serve_in_process(bench.origin, spec) as url:
             assert (await bench.call(url, path, **options))[0] == 200
 
@@ -342,6 +354,12 @@ async def test_a_cap_refuses_until_a_new_grant_or_task(bench):
     assert (await bench.load(10_000).read_total("task")).limit_micros == 22_000
 
 
+async def test_the_default_cap_refuses_at_the_same_call(bench):
+    meter = await bench.start(DEFAULT._replace(cap_micros=10_000))
+    async with serve_in_process(bench.origin, meter.spec) as url:
+        assert await count_calls(bench, url) == 4
+
+
 async def test_a_slow_runner_lets_at_most_two_responses_go_unpriced(bench, monkeypatch):
     meter = await bench.start(cap=10**6)
     async with serve_in_process(bench.origin, meter.spec) as url:
@@ -355,8 +373,8 @@ async def test_a_slow_runner_lets_at_most_two_responses_go_unpriced(bench, monke
         assert (await bench.call(url))[0] == 200
 
 
-@pytest.mark.parametrize(("cap", "status"), [(10**6, 402), (None, 200)])
-async def test_a_dead_runner_stops_only_capped_calls(bench, cap, status):
+@pytest.mark.parametrize(("cap", "status"), [(10**6, 402), (DEFAULT, 200), (None, 200)])
+async def test_a_dead_runner_stops_calls_only_under_the_users_cap(bench, cap, status):
     meter = await bench.start(cap)
     files = {path: path.is_fifo() or path.read_bytes() for path in bench.folder.iterdir()}
     meter.close()
@@ -364,11 +382,13 @@ async def test_a_dead_runner_stops_only_capped_calls(bench, cap, status):
         os.mkfifo(path) if content is True else path.write_bytes(content)
     async with serve_in_process(bench.origin, meter.spec) as url:
         assert (await bench.call(url))[0] == status
-    assert (await bench.load().read_total("task")).micros == (0 if cap else CALL_MICROS)
+    assert (await bench.load().read_total("task")).micros == (0 if status == 402 else CALL_MICROS)
 
 
-@pytest.mark.parametrize(("cap", "status"), [(10**6, 402), (None, 200)])
-async def test_a_count_that_cannot_be_stored_stops_only_a_capped_task(bench, cap, status):
+@pytest.mark.parametrize(("cap", "status"), [(10**6, 402), (DEFAULT, 200), (None, 200)])
+async def test_a_count_that_cannot_be_stored_stops_a_task_only_under_the_users_cap(
+    bench, cap, status
+):
     meter = await bench.start(cap)
     (journal,) = bench.folder.glob("*.calls")
     journal.unlink()
@@ -377,20 +397,33 @@ async def test_a_count_that_cannot_be_stored_stops_only_a_capped_task(bench, cap
         assert (await bench.call(url))[0] == status
         await until(lambda: bench.changes)
         assert "cannot be stored (No such file" in meter.total.problem
-        assert (meter.total.must_stop, meter.total.is_known) == (bool(cap), bool(cap))
+        assert (meter.total.must_stop, meter.total.is_known) == (status == 402,) * 2
         journal.unlink()
         assert not (await meter.start("task")).must_stop
         assert (await bench.call(url))[0] == 200
 
 
-@pytest.mark.parametrize(("cap", "micros"), [(10**6, CALL_MICROS), (None, 0)])
-async def test_a_model_without_a_price_counts_only_under_a_cap(bench, cap, micros):
-    bench.chunks = encode({"model": "new", "usage": CHAT_USAGE})
+@pytest.mark.parametrize(
+    ("model", "cap", "micros", "billed", "is_known"),
+    [
+        ("new", 10**6, CALL_MICROS, 0, True),
+        ("new", DEFAULT, 0, 0, False),
+        ("new", None, 0, 0, False),
+        ("newer", DEFAULT, CALL_MICROS, CALL_MICROS, True),
+        ("newer", Terms(), CALL_MICROS, 0, True),  # a subscription
+    ],
+)
+async def test_the_high_price_counts_only_against_the_users_cap(
+    bench, model, cap, micros, billed, is_known
+):
+    bench.chunks = encode({"model": model, "usage": CHAT_USAGE})
     meter = await bench.start(cap)
     async with serve_in_process(bench.origin, meter.spec) as url:
         await bench.call(url)
     total = await meter.settle()
-    assert (total.micros, total.is_known, total.unpriced_models) == (micros, bool(cap), ("new",))
+    assert (total.micros, total.billed_micros, total.is_known) == (micros, billed, is_known)
+    assert total.is_guess == bool(micros)
+    assert await bench.load(cap).read_total("task") == total
 
 
 async def test_a_call_that_outlives_its_task_is_charged_to_it(bench):
@@ -431,11 +464,12 @@ READ_TOTAL = """
 import asyncio, pathlib, sys
 from corral.core import crashpoints
 from corral.local.servers.wait import until_true
-from corral.runner.spending.meter import Accounts
+from corral.runner.spending.meter import Accounts, Terms
+from corral.runner.spending.rates import Basis
 async def price(usage):
-    return usage.input_tokens + usage.output_tokens, True
+    return usage.input_tokens + usage.output_tokens, Basis.KNOWN
 crashpoints.arm(sys.argv[2])
-asyncio.run(Accounts(pathlib.Path(sys.argv[1]), price, None).read_total("task"))
+asyncio.run(Accounts(pathlib.Path(sys.argv[1]), price, Terms()).read_total("task"))
 """
 
 
@@ -452,7 +486,7 @@ async def test_a_kill_of_the_runner_adds_nothing_twice(bench, point):
         sys.executable, "-c", READ_TOTAL, bench.folder, point
     )
     assert await runner.wait() == -signal.SIGKILL
-    accounts = Accounts(bench.folder, Bench(bench.folder).price, None)
+    accounts = Accounts(bench.folder, Bench(bench.folder).price, Terms())
     assert (await accounts.read_total("task")).micros == 2 * CALL_MICROS
     bench.may_price.set()
 

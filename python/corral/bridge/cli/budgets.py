@@ -36,6 +36,8 @@ def _format_row(row: dict[str, Any]) -> str:
         figure = f"{name} {round(row['used'][name], 2):g}"
         if limit is not None:
             figure += f" of {limit:g}"
+        if name == "cost" and row["is_guess"]:
+            figure += " (a guess)"
         figures.append(figure)
     used_up = "; used up" if row["exhausted"] else ""
     return f"{row['scope']} {row['name']}: {', '.join(figures)}{used_up}"

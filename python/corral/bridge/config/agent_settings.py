@@ -1,9 +1,10 @@
 """The settings of one of the bridge's agents, and of a budget."""
 
+import math
 from pathlib import Path
 from typing import Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 
 from corral.bridge.config.account_settings import USER_ID
 
@@ -143,9 +144,23 @@ class AgentSettings(BaseModel):
     budget: BudgetSettings | None = Field(
         default=None, description="Replaces `agent_budget` for this agent."
     )
+    daily_cost_max: float | Literal[False] | None = Field(
+        default=None,
+        description="Daily limit in USD on the calls that Corral counts on an API key. A `cost` in "
+        "the agent's budget replaces it. Unset: 100 in `corral up` and on NixOS. `false`: none.",
+    )
     unprompted_budget: BudgetSettings | None = Field(
         default=None, description="Replaces the bridge's `unprompted_budget` for this agent."
     )
+
+    @field_validator("daily_cost_max", mode="before")
+    @classmethod
+    def _check_daily_cost(cls, value: object) -> object:
+        """Give one error instead of one for each alternative, and never take 0 for `false`."""
+        is_amount = isinstance(value, int | float) and value is not True and 0 < value < math.inf
+        if not (is_amount or value is False or value is None):
+            raise ValueError("takes an amount above 0, or false for no limit")
+        return value
 
     @model_validator(mode="after")
     def _check_credentials(self) -> Self:

@@ -156,6 +156,7 @@ async def _list_issue_tasks(call: Invocation) -> str:
             asks=row["asks"],
             cost=row["cost"],
             has_unpriced=bool(row["has_unpriced"]),
+            is_guess=bool(row["is_guess"]),
         )
         for row in rows
         if row["room_id"] in home
@@ -245,7 +246,7 @@ def _describe_cost(job: Mapping[str, Any]) -> str:
     amount = job.get("task_cost")
     if amount is None:
         return ""
-    text = format_cost(amount, has_unpriced=job["has_unpriced"])
+    text = format_cost(amount, has_unpriced=job["has_unpriced"], is_guess=job["is_guess"])
     return f"cost so far: {text}"
 
 

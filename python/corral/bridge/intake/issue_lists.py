@@ -44,6 +44,7 @@ class ListedTask:
     asks: bool
     cost: float | None
     has_unpriced: bool
+    is_guess: bool
 
 
 def format_overview(
@@ -103,7 +104,8 @@ def _describe_task(one: ListedTask, rank: Rank, now: datetime, time_zone: str) -
             state = issue_texts.describe_outcome(one.task)
     if one.cost is None:
         return state
-    return f"{state} (cost: {format_cost(one.cost, has_unpriced=one.has_unpriced)})"
+    cost = format_cost(one.cost, has_unpriced=one.has_unpriced, is_guess=one.is_guess)
+    return f"{state} (cost: {cost})"
 
 
 def _format_total(listed: Sequence[ListedTask]) -> str:
@@ -111,7 +113,8 @@ def _format_total(listed: Sequence[ListedTask]) -> str:
     if not costs:
         return ""
     has_unpriced = any(one.has_unpriced for one in listed)
-    return f"Total cost: {format_cost(sum(costs), has_unpriced=has_unpriced)}."
+    is_guess = any(one.is_guess for one in listed)
+    return f"Total cost: {format_cost(sum(costs), has_unpriced=has_unpriced, is_guess=is_guess)}."
 
 
 def format_waiting(numbers: Sequence[int]) -> str:

@@ -67,6 +67,7 @@ async def list_budgets(connection: Connection, budgets: Budgets) -> list[dict[st
                 "scope": scope.value,
                 "name": name,
                 "used": asdict(usage),
+                "is_guess": account in spending.guessed,
                 "limit": asdict(limit),
                 "exhausted": usage.exhausts(limit),
                 "resets_at": day_end.isoformat(),

@@ -33,9 +33,9 @@ async def record_report(connection: Connection, cost: TaskCost, owner: Owner) ->
     task = (owner.ghost, cost.task)
     place = (owner.room_id, owner.thread_root, owner.context_key)
     await connection.execute(SQL["lock_task"], *task)
-    await connection.execute(
-        SQL["record_report"], *task, cost.amount, cost.has_unpriced, owner.sender, *place
-    )
+    total = (cost.amount, cost.has_unpriced)
+    counted = (cost.is_guess, cost.billed_amount)
+    await connection.execute(SQL["record_report"], *task, *total, owner.sender, *place, *counted)
 
 
 async def enforce_budgets(connection: Connection, budgets: Budgets) -> None:

@@ -85,7 +85,10 @@ async def _summarise(connection: Connection, ghost: str) -> None:
         own_rows = [rows[task.task_id] for task in tasks]
         amount = sum(row["cost"] for row in own_rows)
         has_unpriced = any(row["has_unpriced"] for row in own_rows)
-        cost = format_cost(amount, has_unpriced=has_unpriced) if amount or has_unpriced else ""
+        is_guess = any(row["is_guess"] for row in own_rows)
+        cost = ""
+        if amount or has_unpriced:
+            cost = format_cost(amount, has_unpriced=has_unpriced, is_guess=is_guess)
         # A task that is retried is summarised again.
         subject = f"summary {tasks[0].task_id} {own_rows[0]['ended_at']}"
         text = issue_texts.format_summary(tasks, cost)

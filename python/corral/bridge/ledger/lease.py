@@ -159,7 +159,8 @@ class LeasedJob:
             if view.cost > self.job.cost:
                 await self.change("spent", view.cost)
         elif total != self._recorded_total:
-            await self.change("task_spent", total.task, total.amount, total.has_unpriced)
+            marks = (total.has_unpriced, total.is_guess)
+            await self.change("task_spent", total.task, total.amount, *marks, total.billed_amount)
             self._recorded_total = total
 
     async def hold_queue(self) -> None:

@@ -42,6 +42,9 @@ class JobMetrics:
         self._cost = metrics.gauge(
             "cost_today", "Known cost since midnight; absent while there is none", ["agent"]
         )
+        self._guessed = metrics.gauge(
+            "guessed_tasks_today", "Tasks whose cost includes a guessed price", ["agent"]
+        )
         self._unpriced = metrics.gauge(
             "unpriced_tasks_today", "Tasks whose cost leaves out calls without a price", ["agent"]
         )
@@ -118,10 +121,12 @@ class JobMetrics:
         rows = await ledger.fetch(costs.SQL["read_today"], midnight)
         self._cost.clear()
         self._unpriced.clear()
+        self._guessed.clear()
         for row in rows:
             if row["cost"]:  # zero may mean that the agent reports none
                 self._cost.labels(row["ghost"]).set(round(row["cost"], 6))
             self._unpriced.labels(row["ghost"]).set(row["unpriced"])
+            self._guessed.labels(row["ghost"]).set(row["guessed"])
 
     async def _refresh_budgets(self, ledger: Ledger) -> None:
         async with ledger.connection() as connection:

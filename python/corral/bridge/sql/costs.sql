@@ -3,15 +3,22 @@
 -- name: record_report
 -- The task $2 of agent $1 has reached the total $3 outside a turn; $4 `has_unpriced`. Charge the
 -- increase to $5, whose work goes on in room $6, thread $7 and conversation $8. Needs `lock_task`.
+-- $9 is `is_guess`, and $10 the billed part of the total.
 WITH known AS (
     SELECT round(($3::float8 - cost)::numeric, 6)::float8 AS increase
       FROM bridge_task_costs WHERE ghost = $1 AND task = $2
 ), task AS (
     UPDATE bridge_task_costs
-       SET cost = greatest(cost, $3), has_unpriced = has_unpriced OR $4,
+       SET cost = greatest(cost, $3), has_unpriced = has_unpriced OR $4, is_guess = is_guess OR $9,
            changed_at = statement_timestamp(), background_at = statement_timestamp(),
            sender = $5, room_id = $6, thread_root = $7, context_key = $8
       FROM known WHERE ghost = $1 AND task = $2 AND (increase > 0 OR $4)
+), counted AS (
+    INSERT INTO bridge_counted_costs AS c
+    SELECT $1, $2, date_bin('15 minutes', statement_timestamp(), 'epoch'), $5, true, $10::float8, $9
+      FROM known WHERE increase > 0 AND ($9 OR $10::float8 > 0)
+    ON CONFLICT (ghost, task, starts_at, payer, unprompted) DO UPDATE
+       SET billed_cost = greatest(c.billed_cost, excluded.billed_cost), is_guess = c.is_guess OR excluded.is_guess
 )
 INSERT INTO bridge_usage AS u
 SELECT date_bin('15 minutes', statement_timestamp(), 'epoch'), $1, $5, true, 0, 0, increase
@@ -92,12 +99,16 @@ WITH job AS (
 SELECT pg_notify('bridge_work', '');
 
 -- name: read_today
--- For each agent since $1: the cost, and the tasks of which some calls have no price.
-SELECT ghost, sum(cost) AS cost, sum(unpriced)::bigint AS unpriced FROM (
-    SELECT ghost, cost, 0 AS unpriced FROM bridge_usage WHERE starts_at >= $1
+-- For each agent since $1: the cost, and the tasks of which some calls have no price, or a guessed one.
+SELECT ghost, sum(cost) AS cost, sum(unpriced)::bigint AS unpriced, sum(guessed)::bigint AS guessed FROM (
+    SELECT ghost, cost, 0 AS unpriced, 0 AS guessed FROM bridge_usage WHERE starts_at >= $1
     UNION ALL
-    SELECT ghost, 0, 1 FROM bridge_task_costs WHERE changed_at >= $1 AND has_unpriced
+    SELECT ghost, 0, has_unpriced::integer, is_guess::integer FROM bridge_task_costs
+     WHERE changed_at >= $1 AND (has_unpriced OR is_guess)
 ) AS today GROUP BY ghost;
 
 -- name: purge
+WITH counted AS (
+    DELETE FROM bridge_counted_costs WHERE starts_at < statement_timestamp() - interval '90 days'
+)
 DELETE FROM bridge_task_costs WHERE changed_at < statement_timestamp() - interval '90 days';

@@ -39,7 +39,7 @@ SELECT (SELECT context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2
 
 -- name: list
 -- The open tasks and those of the last week, in room $1 or of owner $2.
-SELECT i.*, t.cost, t.has_unpriced,
+SELECT i.*, t.cost, t.has_unpriced, t.is_guess,
        EXISTS (SELECT FROM bridge_delegations AS d
                 WHERE d.terminal_at IS NULL AND d.issue = i.task_id AND d.state = 'awaiting_input') AS asks
   FROM bridge_issues AS i, bridge_issue_cost(i.ghost, i.task_id, i.job_id) AS t

@@ -152,7 +152,7 @@ WITH marked AS (
                 GROUP BY room_id, owner HAVING bool_and(state = 'ended' AND pull_check IS DISTINCT FROM 'due'))
     RETURNING *
 )
-SELECT i.*, coalesce(t.cost, 0) AS cost, t.has_unpriced IS TRUE AS has_unpriced
+SELECT i.*, coalesce(t.cost, 0) AS cost, t.has_unpriced IS TRUE AS has_unpriced, t.is_guess
   FROM marked AS i, bridge_issue_cost(i.ghost, i.task_id, i.job_id) AS t
  ORDER BY i.seq;
 

@@ -263,12 +263,21 @@ RETURNING *;
 
 -- name: task_spent
 -- The task $4 has reached the total $5; $6 `has_unpriced`. The job is charged what no other was.
+-- $7 is `is_guess`, and $8 the billed part of the total.
 WITH known AS (
-    INSERT INTO bridge_task_costs AS t (ghost, task, has_unpriced, issue)
-    SELECT ghost, $4, $6, issue FROM bridge_delegations WHERE job_id = $1
+    INSERT INTO bridge_task_costs AS t (ghost, task, has_unpriced, is_guess, issue)
+    SELECT ghost, $4, $6, $7, issue FROM bridge_delegations WHERE job_id = $1
     ON CONFLICT (ghost, task) DO UPDATE
-       SET has_unpriced = t.has_unpriced OR $6, changed_at = statement_timestamp()
+       SET has_unpriced = t.has_unpriced OR $6, is_guess = t.is_guess OR $7,
+           changed_at = statement_timestamp()
     RETURNING round(($5::float8 - t.cost)::numeric, 6)::float8 AS increase
+), counted AS (
+    INSERT INTO bridge_counted_costs AS c
+    SELECT ghost, $4, date_bin('15 minutes', statement_timestamp(), 'epoch'), bridge_payer(d),
+           origin NOT IN ('message', 'issue'), $8::float8, $7
+      FROM bridge_delegations AS d, known WHERE job_id = $1 AND increase > 0 AND ($7 OR $8::float8 > 0)
+    ON CONFLICT (ghost, task, starts_at, payer, unprompted) DO UPDATE
+       SET billed_cost = greatest(c.billed_cost, excluded.billed_cost), is_guess = c.is_guess OR excluded.is_guess
 )
 UPDATE bridge_delegations AS d
    SET generation = generation + 1, cost_task = $4, cost = d.cost + greatest(0, increase)

@@ -90,9 +90,9 @@ SELECT position, id, origin, origin_name, sender, room, agent, state, reason, at
        task_id, cause, answerer, floor(extract(epoch FROM created_at) * 1000)::bigint AS at_ms,
        floor(extract(epoch FROM terminal_at) * 1000)::bigint AS ended_ms,
        floor(extract(epoch FROM input_deadline_at) * 1000)::bigint AS expires_ms,
-       round(total.cost::numeric, 6)::float8 AS cost, total.has_unpriced
+       round(total.cost::numeric, 6)::float8 AS cost, total.has_unpriced, total.is_guess
   FROM (SELECT * FROM matching WHERE position < $16 ORDER BY position DESC LIMIT $17) AS page
-  LEFT JOIN (SELECT ghost, task, cost, has_unpriced FROM bridge_task_costs) AS total
+  LEFT JOIN (SELECT ghost, task, cost, has_unpriced, is_guess FROM bridge_task_costs) AS total
     ON (total.ghost, total.task) = (agent, paying_task)
  ORDER BY position DESC;
 

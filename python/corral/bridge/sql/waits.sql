@@ -72,7 +72,7 @@ SELECT waits_for, wait_cause, wait_limit_s - waited_s AS left_s, age_s,
 
 -- name: room_status
 -- Only a task that its agent has accepted, and that waits for nothing, has no cause.
-SELECT ghost, state, step, age_s, context_key, task_cost, has_unpriced,
+SELECT ghost, state, step, age_s, context_key, task_cost, has_unpriced, is_guess,
        extract(epoch FROM retry_at - statement_timestamp())::float8 AS retry_in_s,
        CASE WHEN state = 'a2a_prepared' AND attempts > never_left
                  AND coalesce(waits_for, 'full') = 'full' THEN 'response'
@@ -86,7 +86,7 @@ SELECT ghost, state, step, age_s, context_key, task_cost, has_unpriced,
             WHEN origin = 'label' THEN 'issue ' || origin_name
             ELSE origin || ' ' || origin_name END AS sender
   FROM waits LEFT JOIN LATERAL (
-           SELECT t.cost AS task_cost, has_unpriced FROM bridge_task_costs AS t
+           SELECT t.cost AS task_cost, has_unpriced, is_guess FROM bridge_task_costs AS t
             WHERE (t.ghost, t.task) = (waits.ghost, coalesce(cost_task, caused_by, retry_of, job_id))
        ) AS total ON true
  WHERE room = $4 ORDER BY coalesce(request_seq, seq);

@@ -125,7 +125,7 @@ CODES: Final[Mapping[Kind, str]] = {
         command_needs_shell device_unsigned eviction_on file_exposed not_serving_here
         redis_too_old replicas_unconfirmed secret_readable sender_not_registered
         timeout_mismatch token_in_the_clear url_invalid user_id_case base_outside_fork
-        reply_rule_wide task_cost_unlimited
+        reply_rule_wide
     """,
     Kind(reason="It happens in normal use, and work goes on."): """
         clock_jumped egress_denied queue_nearly_full tasks_nearly_full unit_restarting

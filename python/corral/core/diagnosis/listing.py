@@ -60,6 +60,7 @@ class Row(TypedDict):
     answerer: NotRequired[str | None]  # of an open question, if that is not the sender
     cost: NotRequired[float | None]  # of its whole task so far; None: nothing was reported
     has_unpriced: NotRequired[bool | None]  # that leaves out calls whose price is unknown
+    is_guess: NotRequired[bool | None]  # some calls count at a price that is not their own
     sender: str | None
     room: str | None
     agent: str

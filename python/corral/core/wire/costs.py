@@ -22,10 +22,16 @@ class TaskCost:
     task: str  # its `Chat.task`, or else a name that the runner has chosen
     micros: int  # millionths of a US dollar, or of the currency that the agent reports
     has_unpriced: bool = False  # it leaves out calls whose price is unknown
+    is_guess: bool = False  # some calls count at a price that is not their own
+    billed_micros: int = 0  # the part that the proxy has counted on an API key, and could price
 
     @property
     def amount(self) -> float:
         return self.micros / 1_000_000
+
+    @property
+    def billed_amount(self) -> float:
+        return self.billed_micros / 1_000_000
 
     def encode(self) -> str:
         return json.dumps(asdict(self), separators=(",", ":"))
@@ -39,7 +45,13 @@ def from_json(value: object) -> TaskCost | None:
     if not isinstance(task, str) or not task.isprintable() or not 0 < len(task) <= TASK_MAX_CHARS:
         return None
     micros = read_number(value.get("micros"), MICROS_MAX)
-    return TaskCost(task, micros, has_unpriced=value.get("has_unpriced") is True)
+    return TaskCost(
+        task,
+        micros,
+        has_unpriced=value.get("has_unpriced") is True,
+        is_guess=value.get("is_guess") is True,
+        billed_micros=min(read_number(value.get("billed_micros"), MICROS_MAX), micros),
+    )
 
 
 def decode(field: bytes | str | None) -> TaskCost | None:
@@ -53,13 +65,23 @@ def keep_greatest(known: TaskCost | None, reported: TaskCost) -> TaskCost:
     """Merge a report into what is known. A report about another task replaces it."""
     if known is None or known.task != reported.task:
         return reported
-    has_unpriced = known.has_unpriced or reported.has_unpriced
-    return TaskCost(known.task, max(known.micros, reported.micros), has_unpriced)
+    return TaskCost(
+        known.task,
+        max(known.micros, reported.micros),
+        has_unpriced=known.has_unpriced or reported.has_unpriced,
+        is_guess=known.is_guess or reported.is_guess,
+        billed_micros=max(known.billed_micros, reported.billed_micros),
+    )
 
 
-def format_cost(amount: float, *, has_unpriced: bool = False) -> str:
-    """Return "$1.20", "at least $1.20" or "unknown". No cost above zero is shown as zero."""
+def format_cost(amount: float, *, has_unpriced: bool = False, is_guess: bool = False) -> str:
+    """Return "$1.20", "at least $1.20", "$1.20, a guess" or "unknown".
+
+    No cost above zero is shown as zero.
+    """
     if has_unpriced and not amount:
         return "unknown"
     text = f"${max(amount, 0.0001):.4f}" if 0 < amount < 0.01 else f"${amount:.2f}"
+    if is_guess:
+        text += ", a guess"
     return f"at least {text}" if has_unpriced else text

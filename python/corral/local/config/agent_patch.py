@@ -70,7 +70,7 @@ def patch_settings(table: Tables, name: str, patch: Patch) -> Tables:
         changes["projects"] = _patch_projects((table | changes).get("projects", {}), edit)
     changes |= _choose_switches(table, patch)
     if patch.unattended:
-        changes |= unattended.choose_settings(table | changes, patch.folder)
+        changes |= unattended.choose_settings(table | changes)
 
     table = table | changes
     if is_trial and table.get("sandbox") is False:

@@ -16,6 +16,7 @@ from corral.local.config import (
     isolation,
     mode_warnings,
     sandboxes,
+    spending,
     unattended,
 )
 from corral.local.config.configuration import Configuration
@@ -61,6 +62,7 @@ def _check_agent(name: str, configuration: Configuration) -> Iterator[Finding]:
     yield from sandboxes.check_hidden(name, agent)
     yield from isolation.explain_limits(name, agent, configuration.directory)
     yield from forges.check_other_readers(name, described.agents)
+    yield from spending.explain_limits(name, agent, bridge)
     yield from unattended.explain_freedom(name, agent, bridge)
     yield from homes.check_sharing(name, described, configuration.directory)
 

@@ -29,6 +29,15 @@ class Setting:
         return annotation
 
     @property
+    def limits(self) -> list[Any]:
+        """The constraints of the field, and of the first alternative of its type."""
+        limits = list(self.field.metadata)
+        first = next(iter(get_args(self.field.annotation)), None)
+        if get_origin(first) is Annotated:
+            limits += FieldInfo.from_annotation(first).metadata
+        return limits
+
+    @property
     def choices(self) -> tuple[str, ...]:
         return get_args(self.value_type) if get_origin(self.value_type) is Literal else ()
 

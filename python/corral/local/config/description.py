@@ -12,7 +12,7 @@ from corral.core.errors import ConfigError
 from corral.core.settings import load
 from corral.core.times.recurrence import find_local_zone
 from corral.gateway.settings import GatewaySettings
-from corral.local.config import accounts, agents
+from corral.local.config import accounts, agents, spending
 from corral.local.config.paths import locate_files
 from corral.local.config.toml_text import Tables, omit, pick
 from corral.local.stack import agent_host
@@ -283,7 +283,8 @@ def _read_bridge_settings(tables: Tables, default_agent: str) -> dict[str, Any]:
             defaults = _address_defaults({**place, **own_defaults}, tables, agent)
             settings.setdefault(key, {})[name] = _apply_defaults(defaults, table)
     for name, table in tables.get("agents", {}).items():
-        if entry := pick(table, agents.BRIDGE_KEYS):
+        given = pick(table, agents.BRIDGE_KEYS)
+        if entry := spending.add_daily_limit(given, is_isolated=table.get("isolate") is True):
             settings.setdefault("agents", {})[name] = entry
     return settings
 

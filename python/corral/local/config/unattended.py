@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.core.diagnosis.findings import Finding
-from corral.core.errors import ConfigError, UsageError
+from corral.core.errors import UsageError
 from corral.local.config import agents
 from corral.local.config.expanded_presets import fold_copy, read_preset
 from corral.local.config.mode_warnings import select_jobs
@@ -23,11 +23,8 @@ from corral.runner.vendors.registry import find_command_vendor, find_vendor
 _SAVED: Final = json.loads(Path(__file__).with_name("unattended.json").read_bytes())
 
 
-def choose_settings(table: Tables, folder: Path) -> Tables:
-    """Return what the flag adds to an isolated agent's table. The user's own values stay.
-
-    The table's paths are relative to `folder`.
-    """
+def choose_settings(table: Tables) -> Tables:
+    """Return what the flag adds to an isolated agent's table. The user's own values stay."""
     if agents.read_kind(table) != "acp":
         raise UsageError("--unattended needs a coding agent", hint="add --preset or --acp")
     own = fold_copy(table)
@@ -40,17 +37,7 @@ def choose_settings(table: Tables, folder: Path) -> Tables:
         settings["mode"] = mode
     if len(projects := table.get("projects", {})) == 1:
         (settings["default_project"],) = projects
-    if _is_billed_by_use(table, folder):
-        settings |= _SAVED["billed_by_use"]
     return omit(settings, own)
-
-
-def _is_billed_by_use(table: Tables, folder: Path) -> bool:
-    try:
-        agent = agents.read_agent(table, folder, folder)
-    except ConfigError:  # which is reported once the whole file is read
-        return False
-    return countable.is_billed_by_use(agent.runner["command"], agent.collect_variables())
 
 
 def drop_reviewed_mode(table: Tables) -> Tables:
@@ -87,10 +74,8 @@ def explain_freedom(name: str, agent: OwnAgent, bridge: Mapping[str, Any]) -> It
     if bridge:
         jobs.append("schedules made in a chat")
         warnings.append(f"These get the same rights: {', '.join(jobs)}.")
-    if cap := runner.get("task_cost_max"):
-        lines.append(f"A task is stopped at an estimated cost of {cap:g} USD.")
-    else:
-        warnings.append("No budget stops a running turn, so set a spend limit at your provider.")
+    if countable.find_bypass(runner["command"], agent.collect_variables()):
+        warnings.append("Corral cannot count its calls, so set a spend limit at your provider.")
     yield brief(f"{name} works unattended", lines, warnings)
 
 

@@ -196,7 +196,9 @@ def _convert_value(setting: Setting, value: Any) -> Any:
 
 def _check_range(setting: Setting, value: Any) -> None:
     """Name the flag for a number outside its field's range. The model reports other faults."""
-    limits = setting.field.metadata
+    if value is False:  # from the flag's `--no-` form
+        return
+    limits = setting.limits
     lowest = next((limit.ge for limit in limits if hasattr(limit, "ge")), None)
     highest = next((limit.le for limit in limits if hasattr(limit, "le")), None)
     if lowest is not None and highest is not None and not lowest <= value <= highest:

@@ -136,8 +136,7 @@ def _add_agent_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--unattended",
         action="store_true",
-        help="for a night's work: --isolate, --auto-continue, a reviewed mode, 8-hour turns, and "
-        "with an API key --task-cost-max 25",
+        help="for a night's work: --isolate, --auto-continue, a reviewed mode and 8-hour turns",
     )
     place("--task-cost-max", "--allow-always", "--allow-mode")
     for flag, text in (
@@ -174,6 +173,10 @@ def _add_setting(add: Callable[..., object], setting: Setting) -> None:
     else:
         form["type"] = setting.value_type
     add(flag.name, dest=setting.key, default=None, help=flag.help, **form)
+    if flag.negatable and setting.value_type is not bool:
+        negated = flag.name.replace("--", "--no-", 1)
+        off = f"set {setting.key} = false, which turns its default off"
+        add(negated, dest=setting.key, action="store_false", default=None, help=off)
 
 
 def _add_matrix_options(parser: argparse.ArgumentParser) -> None:

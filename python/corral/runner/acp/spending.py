@@ -51,7 +51,7 @@ class Spending:
         changed: asyncio.Event,
     ) -> None:
         self.account = ""
-        self.meter = counting.accounts.open_meter(self._record_total) if counting else None
+        self.meter = counting.open_meter(self._record_total) if counting else None
         self._counting = counting
         self._obstacle = obstacle
         self._driver = driver

@@ -287,6 +287,7 @@ class Follower:
             updated = record._replace(
                 task_costs={**record.task_costs, cost.task: micros},
                 has_unpriced_cost=record.has_unpriced_cost or cost.has_unpriced,
+                has_guessed_cost=record.has_guessed_cost or cost.is_guess,
             )
             if updated != record:
                 self._save(updated)

@@ -48,7 +48,10 @@ def _describe_cost(record: PullRecord) -> str:
     if not record.task_costs:
         return ""
     amount = sum(record.task_costs.values()) / 1_000_000
-    return f"Cost so far: {format_estimate(amount, has_unpriced=record.has_unpriced_cost)}."
+    estimate = format_estimate(
+        amount, has_unpriced=record.has_unpriced_cost, is_guess=record.has_guessed_cost
+    )
+    return f"Cost so far: {estimate}."
 
 
 def _end_with(status: str, last: str) -> str:

@@ -103,6 +103,7 @@ class PullRecord(NamedTuple):
     # The totals of the tasks that have pushed it or followed it up, in micros of a US dollar.
     task_costs: Mapping[str, int] = {}
     has_unpriced_cost: bool = False  # they leave out calls whose price is unknown
+    has_guessed_cost: bool = False  # some calls count at a price that is not their own
 
     @property
     def key(self) -> str:

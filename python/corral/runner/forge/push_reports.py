@@ -130,7 +130,9 @@ class PushReports:
         if line.is_empty:
             return result
         if cost is not None and result.failure.kind != Kind.TASK_CAP:  # whose notice has it
-            estimate = format_estimate(cost.amount, has_unpriced=cost.has_unpriced)
+            estimate = format_estimate(
+                cost.amount, has_unpriced=cost.has_unpriced, is_guess=cost.is_guess
+            )
             line = line.add_closing(f"Task cost: {estimate}.")
         if _is_imitated(result):
             line = line.add_closing(push_line.IMITATED)

@@ -35,7 +35,7 @@ class MeterSpec(TypedDict):
     """Where the model calls are counted; see `counting.files`."""
 
     path: str  # of the gate and the bell, without a suffix
-    is_capped: bool
+    is_strict: bool  # the user has set a cap, so what cannot be counted is refused
 
 
 class Spec(TypedDict):

@@ -62,7 +62,7 @@ class ExecPlan:
     output: OutputRules
     redact_secrets: bool = False
     voice: VoicePlan = VoicePlan()
-    task_cost_max: float | None = None  # in USD
+    task_cost_max: float | None = None  # in USD; None for the default, and false for no cap
     prices: PriceTable = field(default_factory=dict)
 
 
@@ -114,7 +114,7 @@ class AcpPlan:
     shared_memory: bool | None = None
     voice: VoicePlan = VoicePlan()
     auto_continue: bool = False
-    task_cost_max: float | None = None  # in USD
+    task_cost_max: float | None = None  # in USD; None for the default, and false for no cap
     prices: PriceTable = field(default_factory=dict)
     clones_directory: Path | None = None  # by default, a folder beside the channels
     forges: Mapping[str, ForgeRoute] = field(default_factory=dict, repr=False)  # by project

@@ -13,7 +13,7 @@ import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from corral.core.crashpoints import crashpoint, register
 from corral.runner.network.counting.files import (
@@ -24,16 +24,23 @@ from corral.runner.network.counting.files import (
     parse_entries,
 )
 from corral.runner.network.counting.usage import Usage
+from corral.runner.spending.rates import Basis, Price
 from corral.runner.storage.directories import DRAFT, write_durably
 
 PRICED = register("spending.total.priced", "calls are priced; the task's total is not stored")
 TOTAL_STORED = register("spending.total.stored", "a task's total is stored; nobody was told")
 
-UNPRICED_MODELS_MAX: Final = 5
 CAP_REFUSAL: Final = "this task has reached its task_cost_max"
 
-# Returns micros of a US dollar, and false if they are the high price of a model that has none.
-PriceFunction = Callable[[Usage], Awaitable[tuple[int, bool]]]
+PriceFunction = Callable[[Usage], Awaitable[Price]]
+
+
+class Terms(NamedTuple):
+    """The limit of one source's tasks."""
+
+    cap_micros: int | None = None
+    is_strict: bool = False  # the user has set the cap, so it also stops what cannot be counted
+    is_billed: bool = False  # the calls use an API key, and no subscription
 
 
 @dataclass(frozen=True)
@@ -41,9 +48,11 @@ class Total:
     """What a task has cost, with all its retries, in micros of a US dollar. It never shrinks."""
 
     micros: int = 0
+    billed_micros: int = 0  # the part that counts against the default daily limit
     limit_micros: int | None = None  # the cap, plus what was spent before the latest grant
-    unpriced_models: tuple[str, ...] = ()  # under a cap at the high price, and otherwise left out
-    is_known: bool = True  # if not, `micros` lacks some calls. Always true under a cap.
+    is_strict: bool = False  # as in `Terms`
+    is_guess: bool = False  # some calls count at a price that is not their own
+    is_known: bool = True  # if not, `micros` lacks some calls
     problem: str = ""  # why counts cannot be stored, until the task is started again
 
     @property
@@ -53,7 +62,7 @@ class Total:
     @property
     def must_stop(self) -> bool:
         """Whether the proxy refuses the task's calls."""
-        return self.is_at_cap or (self.limit_micros is not None and bool(self.problem))
+        return self.is_at_cap or (self.is_strict and bool(self.problem))
 
 
 @dataclass
@@ -64,25 +73,27 @@ class _State:
     grant: str = ""
     granted_at_micros: int = 0
     is_known: bool = True
-    unpriced_models: list[str] = field(default_factory=list)
-    # These two have the calls that may get another entry.
+    is_guess: bool = False
+    high_micros: int = 0  # the part of `micros` at the high price
+    # These have the calls that may get another entry.
     running: dict[str, dict[str, Any]] = field(default_factory=dict)  # the usage so far
+    running_fees: dict[str, int] = field(default_factory=dict)  # a `Usage` of 0.11 has no fee
     charged: dict[str, int] = field(default_factory=dict)
 
 
 class Account:
     """The cost of one task. `path` lacks the suffix. No method raises `OSError`."""
 
-    def __init__(self, path: Path, price: PriceFunction, cap_micros: int | None) -> None:
+    def __init__(self, path: Path, price: PriceFunction, terms: Terms) -> None:
         self.name = path.name
+        self.terms = terms
         self._journal = path.with_suffix(JOURNAL_SUFFIX)
         self._total_file = path.with_suffix(TOTAL_SUFFIX)
         self._price = price
-        self._cap_micros = cap_micros
         self._lock = asyncio.Lock()
         self._problem = ""
         try:
-            self._state = _State(**json.loads(self._total_file.read_bytes()))
+            self._state = _parse_state(self._total_file.read_bytes())
         except OSError, ValueError, TypeError:  # the journal has it all
             self._state = _State()
 
@@ -90,13 +101,15 @@ class Account:
     def total(self) -> Total:
         state = self._state
         limit_micros = None
-        if self._cap_micros is not None:
-            limit_micros = state.granted_at_micros + self._cap_micros
+        if self.terms.cap_micros is not None:
+            limit_micros = state.granted_at_micros + self.terms.cap_micros
         return Total(
             micros=state.micros,
+            billed_micros=state.micros - state.high_micros if self.terms.is_billed else 0,
             limit_micros=limit_micros,
-            unpriced_models=tuple(state.unpriced_models),
-            is_known=state.is_known or limit_micros is not None,
+            is_strict=self.terms.is_strict,
+            is_guess=state.is_guess,
+            is_known=state.is_known or self.terms.is_strict,
             problem=self._problem,
         )
 
@@ -111,6 +124,8 @@ class Account:
             return Gate(self.name)
         if total.must_stop:
             return Gate(self.name, refusal=CAP_REFUSAL if total.is_at_cap else total.problem)
+        if total.problem:  # the default cap lets nothing wait for a count that may never come
+            return Gate(self.name)
         is_far = 0 < 2 * self._state.call_max_micros < total.limit_micros - total.micros
         return Gate(self.name, "", self._state.priced_bytes, unpriced_max=1 if is_far else 0)
 
@@ -157,7 +172,8 @@ class Account:
             await self._apply(state, entry)
         if is_idle:
             for call, fields in list(state.running.items()):
-                await self._apply(state, Entry(call, is_final=True, usage=Usage(**fields)))
+                usage = Usage(**fields, fee_micros=state.running_fees.get(call, 0))
+                await self._apply(state, Entry(call, is_final=True, usage=usage))
             state.charged.clear()
         has_changed = self._state.micros != state.micros or self._state.is_known > state.is_known
         state.is_known &= self._state.is_known
@@ -187,29 +203,43 @@ class Account:
 
     async def _apply(self, state: _State, entry: Entry) -> None:
         state.running.pop(entry.call, None)
+        state.running_fees.pop(entry.call, None)
         if entry.usage is None:
             return
         if not entry.is_final:  # an estimate can exceed the final count, and a total cannot shrink
-            state.running[entry.call] = entry.usage._asdict()
+            usage = entry.usage._replace(fee_micros=0)._asdict()
+            state.running[entry.call] = {name: one for name, one in usage.items() if one}
+            if entry.usage.fee_micros:
+                state.running_fees[entry.call] = entry.usage.fee_micros
             return
-        micros, has_price = await self._price(entry.usage)
-        if not has_price:
-            models = dict.fromkeys([*state.unpriced_models, entry.usage.model])
-            state.unpriced_models = list(models)[:UNPRICED_MODELS_MAX]
-            if self._cap_micros is None:
-                state.is_known = False
-                return
+        micros, basis = await self._price(entry.usage)
+        if basis is Basis.NONE and not self.terms.is_strict:
+            state.is_known = False
+            return
         charged = state.charged.get(entry.call, 0)
         if micros > charged:
             state.micros += micros - charged
+            state.is_guess |= basis is not Basis.KNOWN
+            if basis is Basis.NONE:
+                state.high_micros += micros - charged
             state.charged[entry.call] = micros
             state.call_max_micros = max(state.call_max_micros, micros)
 
     def _store(self, *, flush: bool = True) -> None:
-        data = json.dumps(vars(self._state)).encode()
+        # Release 0.11 prices the whole journal again if a key is new to it, so omit the defaults.
+        defaults = vars(_State())
+        fields = {name: one for name, one in vars(self._state).items() if one != defaults[name]}
+        data = json.dumps(fields).encode()
         if flush:
             write_durably(self._total_file, data)
         else:
             draft = self._total_file.with_suffix(f".{DRAFT}")
             draft.write_bytes(data)
             draft.replace(self._total_file)
+
+
+def _parse_state(data: bytes) -> _State:
+    fields = dict(json.loads(data))
+    if fields.pop("unpriced_models", None) and fields.get("is_known"):  # as release 0.11 stored it
+        fields["is_guess"] = True
+    return _State(**fields)

@@ -4,11 +4,21 @@ Only the operator's variables decide that. An agent can write its settings files
 """
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from corral.core.errors import ConfigError
 from corral.runner.network import apis
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.vendors.registry import VENDORS, find_command_vendor
+
+DEFAULT_CAP_USD: Final = 25
+
+
+def choose_cap(setting: float | None, *, is_billed: bool) -> float | None:
+    """Return the cap of a counted agent, given its `task_cost_max`. False turns the default off."""
+    if setting is None and is_billed:
+        return DEFAULT_CAP_USD
+    return setting or None
 
 
 def check_cap(
@@ -52,7 +62,7 @@ def find_bypass(command: Sequence[str], variables: Mapping[str, str]) -> str:
 
 
 def is_billed_by_use(command: Sequence[str], variables: Mapping[str, str]) -> bool:
-    """Whether an isolated agent should have a cap: it can be counted, and is on no subscription."""
+    """Whether an isolated agent gets the default limits: it is counted, and has no subscription."""
     if find_bypass(command, variables):
         return False
     vendor = find_command_vendor(command)

@@ -15,9 +15,11 @@ from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResul
 from corral.runner.protocol.plan import AcpPlan, ExecPlan
 from corral.runner.replies.outcome import add_facts, notice
 from corral.runner.spending import task_totals
-from corral.runner.spending.account import Total
-from corral.runner.spending.meter import Accounts
+from corral.runner.spending.account import Terms, Total
+from corral.runner.spending.countable import choose_cap, is_billed_by_use
+from corral.runner.spending.meter import Accounts, Listener, Meter
 from corral.runner.spending.prices import PriceList
+from corral.runner.spending.texts import format_estimate
 from corral.runner.storage.directories import write_durably
 
 MICROS: Final = 1_000_000
@@ -29,11 +31,14 @@ class Counting:
     """The costs of one source's tasks, as the proxy counts them. No method raises `OSError`."""
 
     def __init__(self, directory: Path, plan: AcpPlan | ExecPlan) -> None:
-        cap_micros = None
-        if plan.task_cost_max is not None:
-            cap_micros = max(round(plan.task_cost_max * MICROS), 1)
+        self._plan = plan
         self.prices = PriceList(plan.prices)
-        self.accounts = Accounts(directory, self.prices.price, cap_micros)
+        self.accounts = Accounts(directory, self.prices.price, _choose_terms(plan))
+
+    def open_meter(self, on_change: Listener) -> Meter:
+        """Begin a conversation's or run's count. Its variables may differ from the last one's."""
+        self.accounts.terms = _choose_terms(self._plan)
+        return self.accounts.open_meter(on_change)
 
     async def keep_sweeping(self) -> None:
         while True:
@@ -104,7 +109,7 @@ class Counting:
         """Return the notice for a task whose `total` says that it must stop."""
         if total.is_at_cap:
             kind = Kind.TASK_CAP
-            detail = _describe_cap(total, self.accounts.cap_micros or 0)
+            detail = _describe_cap(total, self.accounts.terms.cap_micros or 0)
         else:
             kind = Kind.UNCOUNTED
             detail = f"I stopped this task, because it has a cost cap and {total.problem}."
@@ -119,17 +124,32 @@ def describe_total(account: str, total: Total) -> TaskCost | None:
     """Return a total as the producer gets it, or None if the task has made no paid call."""
     if total.is_known and not total.micros:
         return None
-    return TaskCost(account, total.micros, has_unpriced=not total.is_known)
+    return TaskCost(
+        account,
+        total.micros,
+        has_unpriced=not total.is_known,
+        is_guess=total.is_guess,
+        billed_micros=total.billed_micros,
+    )
+
+
+def _choose_terms(plan: AcpPlan | ExecPlan) -> Terms:
+    is_billed = is_billed_by_use(plan.command, plan.environment)
+    cap = choose_cap(plan.task_cost_max, is_billed=is_billed)
+    return Terms(
+        cap_micros=None if cap is None else max(round(cap * MICROS), 1),
+        is_strict=bool(plan.task_cost_max),
+        is_billed=is_billed,
+    )
 
 
 def _describe_cap(total: Total, cap_micros: int) -> str:
-    cost = format_cost(total.micros / MICROS)
     cap = format_cost(cap_micros / MICROS)
+    kind = "cap" if total.is_strict else "default cap"
     again = "" if total.limit_micros == cap_micros else " once more"
-    basis = (
-        "with a high price for a model that has none" if total.unpriced_models else "at list prices"
+    cost = format_estimate(
+        total.micros / MICROS, has_unpriced=not total.is_known, is_guess=total.is_guess
     )
-    return (
-        f"I stopped this task, because it has used up its cap of {cap}{again}. "
-        f"It has cost {cost} (an estimate in USD, {basis})."
-    )
+    text = f"I stopped this task, because it has used up its {kind} of {cap}{again}."
+    text += f" It has cost {cost}."
+    return text if total.is_strict else f"{text} The setting `task_cost_max` changes the cap."

@@ -8,11 +8,14 @@ import json
 import signal
 import sys
 from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
 from typing import Any, Final
 
 import genai_prices
+from genai_prices.data_snapshot import get_snapshot
 from genai_prices.types import ModelPrice, TieredPrices
 
+from corral.runner.spending.families import list_namesakes, list_relatives
 from corral.runner.spending.rates import Rates, read_rates
 
 TIMEOUT_S: Final = 60
@@ -20,10 +23,41 @@ _TOKEN_PRICES: Final = {"input_mtok", "output_mtok"}
 
 
 def main() -> None:
-    """Read the arguments of `find_tiers` from standard input, and print its result."""
+    """Read the arguments of `look_up` from standard input, and print its result."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(TIMEOUT_S)
-    json.dump(find_tiers(*json.load(sys.stdin)), sys.stdout)
+    json.dump(look_up(*json.load(sys.stdin)), sys.stdout)
+
+
+def look_up(model: str, api_url: str, service_tier: str, speed: str) -> tuple[list[Rates], str]:
+    """Return a model's rates, and the relative that they come from if it has none of its own."""
+    if tiers := find_tiers(model, api_url, service_tier, speed):
+        return tiers, ""
+    relative = _find_dearest_relative(model.rpartition("/")[2])
+    if not relative:
+        return [], ""
+    return find_tiers(relative, "", service_tier, speed), relative
+
+
+def _find_dearest_relative(model: str) -> str:
+    """Search the current models of the maker that the name suggests."""
+    listed: dict[str, Rates] = {}
+    for provider in get_snapshot().providers:
+        if provider.model_match and provider.model_match.is_match(model):
+            for one in provider.models:
+                tiers = _list_tiers(one.get_prices(datetime.now(UTC)))
+                is_callable = one.is_match(one.id) and provider.model_match.is_match(one.id)
+                if tiers and is_callable and not one.deprecated:
+                    listed.setdefault(one.id, tiers[0])
+    # A search fee marks a maker's general models. Its specialised ones can be far dearer.
+    general = [name for name, rates in listed.items() if rates.web_search_usd]
+    relatives = list_relatives(model, listed) or list_namesakes(model, general or listed)
+
+    def rank(name: str) -> tuple[float, float]:
+        rates = listed[name]
+        return rates.input + rates.output, rates.cache_read
+
+    return max(relatives, key=rank, default="")
 
 
 def find_tiers(model: str, api_url: str, service_tier: str, speed: str) -> list[Rates]:

@@ -14,7 +14,7 @@ from weakref import WeakSet, WeakValueDictionary
 from corral.core.ids import hex_id
 from corral.runner.network.counting.files import BELL_SUFFIX, GATE_SUFFIX, Gate
 from corral.runner.network.spec import MeterSpec
-from corral.runner.spending.account import Account, PriceFunction, Total
+from corral.runner.spending.account import Account, PriceFunction, Terms, Total
 from corral.runner.storage.directories import DRAFT, make_private
 from corral.runner.tasks import report_errors
 
@@ -29,9 +29,9 @@ Listener = Callable[[str, Total], None]
 class Accounts:
     """The totals of one source's tasks, in a `directory` that no sandbox sees."""
 
-    def __init__(self, directory: Path, price: PriceFunction, cap_micros: int | None) -> None:
+    def __init__(self, directory: Path, price: PriceFunction, terms: Terms) -> None:
         self.directory = directory.absolute()
-        self.cap_micros = cap_micros
+        self.terms = terms
         self.meters: WeakSet[Meter] = WeakSet()
         self._price = price
         self._loaded: WeakValueDictionary[str, Account] = WeakValueDictionary()
@@ -52,8 +52,9 @@ class Accounts:
         name = hex_id("corral/account/1", task)
         account = self._loaded.get(name)
         if account is None:
-            account = Account(self.directory / name, self._price, self.cap_micros)
+            account = Account(self.directory / name, self._price, self.terms)
             self._loaded[name] = account
+        account.terms = self.terms
         return account
 
     def sweep(self) -> None:
@@ -85,7 +86,7 @@ class Meter:
         self._accounts = accounts
         self._on_change = on_change
         self._path = accounts.directory / self.name
-        self.spec = MeterSpec(path=str(self._path), is_capped=accounts.cap_micros is not None)
+        self.spec = MeterSpec(path=str(self._path), is_strict=accounts.terms.is_strict)
         self._followed: dict[str, Account] = {}  # earlier tasks too, until their calls are over
         self._reported: dict[str, Total] = {}
         self._gate: Gate | None = None
@@ -174,7 +175,7 @@ class Meter:
                 self._on_change(task, total)
 
     def _write_gate(self) -> None:
-        """If that fails, remove the gate. A proxy without one refuses the calls under a cap."""
+        """If that fails, remove the gate. A proxy without one refuses calls if it is strict."""
         account = self._followed[self.task]
         gate = account.build_gate()
         if gate == self._gate or self._is_closed:

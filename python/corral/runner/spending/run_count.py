@@ -43,7 +43,7 @@ class RunCount:
     def __init__(
         self, counting: Counting, request: PrepareRequest, on_progress: Callable[[Progress], None]
     ) -> None:
-        self.meter = counting.accounts.open_meter(self._check_total)
+        self.meter = counting.open_meter(self._check_total)
         self.spec = self.meter.spec
         self._counting = counting
         self._request = request

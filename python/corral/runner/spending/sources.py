@@ -72,9 +72,9 @@ class Countings:
     def open_count(
         self, plan: ExecPlan, request: PrepareRequest, on_progress: Callable[[Progress], None]
     ) -> Count | None:
-        """Return None if the run's calls cannot be counted, and it has no cap either."""
+        """Return None if the run's calls cannot be counted, and the user has set no cap."""
         counting = self.find(request.source)
-        if counting is None and plan.task_cost_max is None:
+        if counting is None and not plan.task_cost_max:
             return None
         from corral.runner.spending.countable import find_obstacle
         from corral.runner.spending.run_count import ImpossibleCount, RunCount
@@ -82,7 +82,7 @@ class Countings:
         obstacle = find_obstacle(self._network, plan.command, plan.environment)
         if counting is not None and not obstacle:
             return RunCount(counting, request, on_progress)
-        if plan.task_cost_max is None:
+        if not plan.task_cost_max:
             return None
         return ImpossibleCount(obstacle or "channels_dir is not set")
 

@@ -62,6 +62,8 @@ def store_count(usage: dict[str, Any], cost: TaskCost) -> bool:
         usage[key] = _read_sum(usage, key) + grown / _MICROS
     usage["currency"] = "USD"
     usage["is_estimate"] = True
+    if cost.is_guess:
+        usage["is_guess"] = True
     if cost.has_unpriced:
         usage["has_unpriced"] = True
     return True

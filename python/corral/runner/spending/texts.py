@@ -3,9 +3,11 @@
 from corral.core.wire.costs import format_cost
 
 
-def format_estimate(amount: float, *, has_unpriced: bool = False) -> str:
+def format_estimate(amount: float, *, has_unpriced: bool = False, is_guess: bool = False) -> str:
     """Return an amount together with what kind of figure it is."""
     text = format_cost(amount, has_unpriced=has_unpriced)
     if has_unpriced and not amount:
         return f"{text} (its model has no price)"
-    return f"{text} (an estimate in USD, at list prices)"
+    if is_guess:
+        return f"{text} (a guess in USD, because some calls have no known price)"
+    return f"{text} (an estimate in USD)"

@@ -89,7 +89,11 @@ def format_usage(usage: Mapping[str, Any]) -> str:
     if read is not None and written is not None:
         lines.append(f"- Last turn: {read:,.0f} input and {written:,.0f} output tokens")
     if usage.get("is_estimate"):
-        estimate = format_estimate(cost or 0, has_unpriced=bool(usage.get("has_unpriced")))
+        estimate = format_estimate(
+            cost or 0,
+            has_unpriced=bool(usage.get("has_unpriced")),
+            is_guess=bool(usage.get("is_guess")),
+        )
         lines.append(f"- Cost of this conversation: {estimate}")
     elif cost is not None:
         amount = f"{cost:.4f}" if 0 < cost < 0.01 else f"{cost:.2f}"

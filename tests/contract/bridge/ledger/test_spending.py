@@ -6,8 +6,11 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
+from corral.bridge.budgets import Budgets
+from corral.bridge.cli.budgets import _format_row as format_budget
 from corral.bridge.intake.retries import GO_ON
 from corral.bridge.ledger import dependents, listing
+from corral.bridge.ledger.budgets import list_budgets
 from corral.core.clock import wall_ms
 from corral.core.diagnosis.listing import Query
 from corral.core.failures.kinds import Kind
@@ -28,6 +31,7 @@ SPENT = "SELECT round(sum(cost)::numeric, 6)::float8 FROM bridge_usage"
 RUNNING = "SELECT count(*) = $1 FROM bridge_delegations WHERE state = 'awaiting_task'"
 IDLE = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
 STOPPED = "daily budget is used up, so I stopped"
+MARKS = ("has_unpriced", "is_guess", "billed_micros")
 CURSORS = itertools.count(1)
 
 
@@ -41,7 +45,8 @@ def shown(chat, monkeypatch):
         given = dict(fields.get(task.text.partition("\n")[0].split()[-1], {}))
         if "micros" in given:
             total = TaskCost(task.submission.chat.task, given.pop("micros"))
-            given["task_cost"] = replace(total, has_unpriced=given.pop("has_unpriced", False))
+            marks = {name: given.pop(name) for name in MARKS if name in given}
+            given["task_cost"] = replace(total, **marks)
         is_unstarted = task.wait is not None and task.state is ports.TaskState.CANCELED
         return replace(plain(task), is_unstarted=is_unstarted, **given)
 
@@ -69,12 +74,12 @@ async def start_in_rooms(chat, *texts, sender=ALICE):
     return rooms
 
 
-async def report_cost(chat, micros):
+async def report_cost(chat, micros, **marks):
     """The first task has cost this much in all, outside its turn."""
     job = await chat.ledger.fetchrow("SELECT * FROM bridge_delegations ORDER BY seq")
     cursor = next(CURSORS)
     late = ports.LateTask(cursor, f"r{cursor}", job["context_id"], job["task_id"], "", True, ALICE)
-    chat.agent.late.put_nowait(replace(late, cost_report=TaskCost(job["job_id"], micros)))
+    chat.agent.late.put_nowait(replace(late, cost_report=TaskCost(job["job_id"], micros, **marks)))
     await chat.wait_for_row("SELECT cursor = $1 FROM bridge_late_cursors", cursor)
 
 
@@ -93,6 +98,33 @@ async def test_six_running_tasks_all_stop_at_the_agents_budget(chat, shown):
     assert chat.find_posts("ran `make`", rooms[1])
     for table in ("bridge_stopped_tasks", "bridge_failed_runs"):  # so pull requests stay followed
         assert not await chat.ledger.fetchval(f"SELECT count(*) FROM {table}")
+
+
+@quick
+async def test_the_daily_limit_covers_only_billed_calls(chat, shown):
+    await start(chat, scout={"daily_cost_max": 100})
+    await start_in_rooms(chat, "task inf a")
+    shown["a"] = {"micros": 250_000_000, "billed_micros": 99_000_000}
+    await wait_for_spent(chat, 250)
+    assert await chat.ask("task 0 b", room=DIRECT) == "answered"
+    assert not chat.agent.cancels
+    shown["a"] = {"micros": 251_000_000, "billed_micros": 100_000_000}
+    await chat.wait_for_post(STOPPED, "!a:example.org")
+    assert await chat.ask("task 0 b", room=DIRECT) == "agent_budget_exhausted"
+    await start(chat, scout={"daily_cost_max": 100}, agent_budget={"cost": 300})
+    assert await chat.ask("task 0 b", room=DIRECT) == "answered"
+
+
+async def test_the_daily_limit_covers_only_todays_part_of_a_task(chat, shown):
+    shown["a"] = {"micros": 90_000_000, "billed_micros": 90_000_000}
+    await start(chat, scout={"daily_cost_max": 100})
+    assert await chat.ask("task 0 a", room=DIRECT) == "answered"
+    for table in ("bridge_usage", "bridge_counted_costs"):
+        await chat.ledger.execute(f"UPDATE {table} SET starts_at = starts_at - interval '2 days'")
+    await report_cost(chat, 189_000_000, billed_micros=189_000_000)
+    assert await chat.ask("task 0 b", room=DIRECT) == "answered"
+    await report_cost(chat, 190_000_000, billed_micros=190_000_000)
+    assert await chat.ask("task 0 b", room=DIRECT) == "agent_budget_exhausted"
 
 
 async def test_a_stopped_task_can_be_retried_once_its_budget_allows_that(chat, shown):
@@ -270,13 +302,15 @@ async def test_only_a_persons_retry_continues_a_task_at_its_cap(chat, shown):
     ("micros", "has_unpriced", "text", "metric"),
     [
         (1_200_000, False, "$1.20", True),
+        (1_200_000, False, "$1.20, a guess", True),
         (0, True, "unknown", False),
         (30, True, "at least $0.0001", True),
     ],
 )
 async def test_every_place_shows_the_same_cost(chat, shown, micros, has_unpriced, text, metric):
     await start(chat)
-    shown["a"] = {"micros": micros, "has_unpriced": has_unpriced}
+    is_guess = "guess" in text
+    shown["a"] = {"micros": micros, "has_unpriced": has_unpriced, "is_guess": is_guess}
     await chat.write("task inf a", room=DIRECT)
     await chat.wait_for_row("SELECT cost_task FROM bridge_delegations")
     await chat.write("!status", room=DIRECT)
@@ -295,3 +329,7 @@ async def test_every_place_shows_the_same_cost(chat, shown, micros, has_unpriced
     [unpriced] = counts._unpriced.collect()
     assert [sample.value for sample in costs.samples] == [micros / 1e6] * metric
     assert [sample.value for sample in unpriced.samples] == [has_unpriced]
+    [guessed] = counts._guessed.collect()
+    assert [sample.value for sample in guessed.samples] == [is_guess]
+    for row in await list_budgets(chat.ledger, Budgets()):
+        assert ("(a guess)" in format_budget(row)) == is_guess

@@ -129,7 +129,7 @@ def test_a_restart_repeats_only_warnings_and_changes(configure, tmp_path, capsys
     assert "has a home for" in read_start("--unattended --env=GH_TOKEN --acp -- cat")
     again = read_start("")
     assert "It can still read: GH_TOKEN" in again
-    assert "No budget stops" in again
+    assert "cannot count its calls" in again
     assert "has a home for" not in again
     assert "Allowed hosts" not in again
     assert "Allowed hosts: none" in read_start("--check")

@@ -38,7 +38,7 @@ def test_it_saves_ordinary_settings_and_allows_nothing_unreviewed(start, preset,
     table, said = start(f"--preset={preset}")
     assert table == {"preset": preset, **SAVED, **mode}
     assert ("no reviewed mode, so approvals still wait" in said) != bool(mode)
-    assert "No budget stops a running turn" in said
+    assert "cannot count its calls, so set a spend limit" in said
 
 
 def test_the_users_own_values_win(start):
@@ -71,22 +71,11 @@ def test_the_start_names_the_only_project_and_the_webhooks(start):
     assert "default_project" not in start("--preset=claude --project=a=~/a --project=b=~/b")[0]
 
 
-@pytest.mark.parametrize(
-    ("variables", "flag", "cap"),
-    [
-        ("ANTHROPIC_API_KEY=key", "", 25),
-        ("ANTHROPIC_API_KEY=key", "--task-cost-max=2.5", 2.5),
-        ("CLAUDE_CODE_OAUTH_TOKEN=token", "", None),
-        ("ANTHROPIC_AUTH_TOKEN=sk-ant-oat01-token", "", None),
-        ("ANTHROPIC_API_KEY=key\nCLAUDE_CODE_USE_BEDROCK=1", "", None),
-    ],
-)
-def test_it_saves_a_cap_where_calls_are_counted_and_paid(start, tmp_path, variables, flag, cap):
-    write(tmp_path / "keys.env", variables)
-    table, said = start(f"--preset=claude --env-file=~/keys.env {flag}")
-    assert table.get("task_cost_max") == cap
-    assert (f"stopped at an estimated cost of {cap} USD" in said) == bool(cap)
-    assert ("set a spend limit" in said) != bool(cap)
+def test_it_saves_no_cap_and_needs_no_warning_with_a_key(start, tmp_path):
+    write(tmp_path / "keys.env", "ANTHROPIC_API_KEY=key")
+    table, said = start("--preset=claude --env-file=~/keys.env")
+    assert "task_cost_max" not in table
+    assert "spend limit" not in said
 
 
 def test_a_saved_cap_stays(start, monkeypatch):

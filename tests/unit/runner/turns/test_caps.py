@@ -25,8 +25,12 @@ CALL = """curl -sf -o /dev/null -H "x-api-key: $ANTHROPIC_API_KEY" -d {} \\
 FOREVER = "while :; do sh call; sleep 0.05; done"
 NOTICE = (
     "I stopped this task, because it has used up its cap of $1.00. "
-    "It has cost $1.20 (an estimate in USD, at list prices)."
+    "It has cost $1.20 (an estimate in USD)."
 )
+
+
+def billed(task, micros):
+    return TaskCost(task, micros, billed_micros=micros)
 
 
 def chat(task, **fields):
@@ -74,7 +78,7 @@ async def test_only_a_persons_retry_continues_a_capped_task(runner, model, setti
     stopped = await runner.run(step + FOREVER, **chat("one"))
     assert (stopped.failure.kind, stopped.detail) == ("task_cap", NOTICE)
     assert not stopped.failure.safe_stop_ms
-    assert (stopped.task_cost, stopped.cost_micros) == (TaskCost("one", 1_200_000), 1_200_000)
+    assert (stopped.task_cost, stopped.cost_micros) == (billed("one", 1_200_000), 1_200_000)
 
     await model.start_runner(**settings)
     refused = await runner.run(step + FOREVER, **chat("one", retry=True))
@@ -85,7 +89,7 @@ async def test_only_a_persons_retry_continues_a_capped_task(runner, model, setti
         assert "$1.00 once more. It has cost $2.40" in granted.detail
         assert model.count == 8
     other = await runner.run(f"{step}sh call; echo done", **chat("two"))
-    assert (other.outcome, other.task_cost) == ("completed", TaskCost("two", 300_000))
+    assert (other.outcome, other.task_cost) == ("completed", billed("two", 300_000))
 
 
 @KINDS
@@ -94,6 +98,28 @@ async def test_each_request_without_a_bridge_is_a_task(runner, model, settings, 
     for count in (4, 8):
         assert (await runner.run(step + FOREVER, chat=None)).detail == NOTICE
         assert model.count == count
+
+
+@KINDS
+async def test_a_task_stops_at_25_by_default(runner, model, settings, step):
+    dear = {"m": {"input_mtok": 0, "output_mtok": 3000}}
+    await model.start_runner(**settings, task_cost_max=None, prices=dear)
+    stopped = await runner.run(step + FOREVER)
+    assert "its default cap of $25.00. It has cost $27.00" in stopped.detail
+    await model.start_runner(**settings, task_cost_max=False, prices=dear)
+    result = await runner.run(f"{step}for n in 1 2 3 4; do sh call; done; echo done")
+    assert (result.outcome, result.task_cost.micros) == ("completed", 36_000_000)
+    await model.start_runner(**settings, task_cost_max=None, environment={})
+    assert await runner.say(f"{step}printf done") == "done"
+
+
+async def test_a_newer_model_is_a_guess_in_the_notice_and_the_usage(runner, model):
+    model.name = "claude-opus-9"
+    await model.start_runner(task_cost_max=0.1)
+    stopped = await runner.run(f"sh {FOREVER}")
+    assert stopped.task_cost.is_guess
+    assert "It has cost $0.15 (a guess in USD" in stopped.detail
+    assert "$0.15 (a guess in USD" in await runner.say("!usage")
 
 
 async def test_a_program_keeps_the_reply_that_has_reached_the_cap(runner, model):
@@ -129,7 +155,7 @@ async def test_background_work_is_charged_and_stopped_with_one_notice(runner, mo
     report = await runner.wait_for(Late)
     assert (report.result.is_cost_report, report.result.task_cost) == (
         True,
-        TaskCost("one", 300_000),
+        billed("one", 300_000),
     )
 
     (tmp_path / "work/rest").touch()
@@ -149,10 +175,10 @@ async def test_a_running_turn_and_a_lost_one_report_their_total(runner, model, s
     await model.start_runner(**settings)
     prepared = await runner.prepare(f"{step}sh call; sleep 600", **chat("one"))
     runner.table.handle(Go(prepared.turn, 1))
-    assert (await runner.wait_for(Progress)).task_cost == TaskCost("one", 300_000)
+    assert (await runner.wait_for(Progress)).task_cost == billed("one", 300_000)
     await model.start_runner(**settings)
     runner.table.handle(Query(((prepared.turn, 1),)))
-    assert (await runner.wait_for(RunState)).task_cost == TaskCost("one", 300_000)
+    assert (await runner.wait_for(RunState)).task_cost == billed("one", 300_000)
 
 
 @pytest.mark.parametrize(
@@ -170,7 +196,7 @@ async def test_usage_has_a_call_that_a_kill_has_cut_off(runner, model, settings,
         assert b"Cost of this conversation: $0.30" in shown.reply
         assert (shown.cost_micros, shown.task_cost) == (0, None)
     retried = await runner.run(f"{step}sh call; echo done", **chat("one", retry=True))
-    assert retried.task_cost == TaskCost("one", 600_000)
+    assert retried.task_cost == billed("one", 600_000)
     assert "$0.60" in await runner.say("!usage")
 
 
@@ -204,7 +230,7 @@ async def test_usage_has_the_proxys_count_and_not_the_agents_report(runner, mode
     report = {"sessionUpdate": "usage_update", "cost": {"amount": 7, "currency": "EUR"}}
     result = await runner.run(f"sh sh call; echo done\nupdate {json.dumps(report)}")
     assert (result.cost_micros, result.task_cost.micros) == (300_000, 300_000)
-    assert "$0.30 (an estimate in USD, at list prices)" in await runner.say("!usage")
+    assert "$0.30 (an estimate in USD)" in await runner.say("!usage")
     model.name = "nobody-sells-this"
     assert (await runner.run("sh sh call; echo done")).task_cost.has_unpriced
     assert "at least $0.30" in await runner.say("!usage")

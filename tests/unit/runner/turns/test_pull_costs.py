@@ -8,7 +8,7 @@ from tests.unit.runner.turns.test_follow_ups import WORK, chat, mock
 
 __all__ = ["chat", "mock"]
 pytestmark = pytest.mark.suite("ci")
-ESTIMATE = "(an estimate in USD, at list prices)."
+ESTIMATE = "(an estimate in USD)."
 
 
 def report(amount):

@@ -112,11 +112,27 @@ CREATE TABLE bridge_task_costs (
 
     issue text,  -- in bridge_issues; a person's reply to that task has a row of its own
     origin text,  -- of its first job
+    is_guess boolean NOT NULL DEFAULT false,  -- some calls count at a price that is not their own
 
     PRIMARY KEY (ghost, task)
 ) WITH (fillfactor = 70);
 CREATE INDEX bridge_task_costs_by_issue ON bridge_task_costs (issue) WHERE issue IS NOT NULL;
 CREATE INDEX bridge_task_costs_by_age ON bridge_task_costs (changed_at);
+
+-- The totals that a task has reached in each quarter of an hour, if the proxy has counted its calls.
+-- They are totals, so recording one again changes nothing.
+CREATE TABLE bridge_counted_costs (
+    ghost       text        NOT NULL,
+    task        text        NOT NULL,
+    starts_at   timestamptz NOT NULL,
+    payer       text        NOT NULL,
+    unprompted  boolean     NOT NULL,
+    billed_cost float8      NOT NULL,  -- the part that counts against `daily_cost_max`
+    is_guess    boolean     NOT NULL,  -- some calls count at a price that is not their own
+
+    PRIMARY KEY (ghost, task, starts_at, payer, unprompted)
+) WITH (fillfactor = 70);
+CREATE INDEX bridge_counted_costs_by_age ON bridge_counted_costs (starts_at);
 
 -- An older bridge adds to it too, so that nothing is charged again after a rollback and an upgrade.
 CREATE FUNCTION bridge_add_task_cost() RETURNS trigger LANGUAGE plpgsql AS $$

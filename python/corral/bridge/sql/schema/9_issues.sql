@@ -79,9 +79,11 @@ END $$;
 CREATE TRIGGER bridge_name_issue_pull AFTER INSERT OR UPDATE OF task ON bridge_pulls
     FOR EACH ROW EXECUTE FUNCTION bridge_name_issue_pull();
 
--- What an issue task has cost, with the replies to it. Both are NULL if nothing was reported.
-CREATE FUNCTION bridge_issue_cost(ghost text, task_id text, job_id text, OUT cost float8, OUT has_unpriced boolean)
+-- What an issue task has cost, with the replies to it. All are NULL if nothing was reported.
+CREATE FUNCTION bridge_issue_cost(
+    ghost text, task_id text, job_id text, OUT cost float8, OUT has_unpriced boolean, OUT is_guess boolean
+)
 LANGUAGE sql STABLE AS $$
-    SELECT sum(t.cost), bool_or(t.has_unpriced) FROM bridge_task_costs AS t
+    SELECT sum(t.cost), bool_or(t.has_unpriced), bool_or(t.is_guess) FROM bridge_task_costs AS t
      WHERE t.ghost = $1 AND (t.issue = $2 OR t.task = $3)
 $$;

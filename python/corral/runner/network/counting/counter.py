@@ -47,7 +47,7 @@ class Counter:
     """Counts the calls of one proxy."""
 
     def __init__(self, spec: MeterSpec) -> None:
-        self.is_capped = spec["is_capped"]
+        self.is_strict = spec["is_strict"]
         self.running: set[str] = set()  # the calls that have no final entry yet
         self._folder = spec["path"].rpartition("/")[0]
         self._gate = spec["path"] + GATE_SUFFIX
@@ -55,12 +55,12 @@ class Counter:
 
     async def open_call(self, request: ModelRequest, api_url: str) -> Call | None:
         """Return the call unless there is nothing to count. Under a cap, this may wait or raise."""
-        if self.is_capped and (obstacle := request.find_obstacle()):
+        if self.is_strict and (obstacle := request.find_obstacle()):
             raise CallRefusedError(
                 f"task_cost_max is set, and this call cannot be counted: {obstacle}"
             )
         try:
-            gate = await self._wait_at_gate() if self.is_capped else self._read_gate()
+            gate = await self._wait_at_gate()
             if gate is None or request.is_read_only:
                 return None
             return self._start(gate.account, request, api_url)
@@ -91,25 +91,31 @@ class Counter:
             return Call(self, account, request, api_url)
         except OSError as error:
             self.report_failure(account, error)
-            if self.is_capped:
+            if self.is_strict:
                 reason = f"the count of this call cannot be stored ({error.strerror})"
                 raise CallRefusedError(reason) from None
             return None
 
-    async def _wait_at_gate(self) -> Gate:
-        """Wait until the runner has priced enough calls to know that the cap allows another."""
+    async def _wait_at_gate(self) -> Gate | None:
+        """Wait until the runner has priced enough calls to know that the cap allows another.
+
+        If the runner does not answer, only the user's own cap refuses the call.
+        """
         deadline_s = time.monotonic() + PRICE_WAIT_S
-        while time.monotonic() < deadline_s:
-            gate = self._read_gate()
-            if gate is None or not self.ring(None):
-                break
+        while gate := self._read_gate():
             if gate.refusal:
                 raise CallRefusedError(gate.refusal)
+            if gate.unpriced_max is None:
+                return gate
+            if not self.ring(None) or time.monotonic() >= deadline_s:
+                break
             if self._count_unpriced(gate) <= gate.unpriced_max:
                 return gate
             self.ring()
             await asyncio.sleep(PRICE_POLL_S)
-        raise CallRefusedError(NO_RUNNER)
+        if self.is_strict:
+            raise CallRefusedError(NO_RUNNER)
+        return gate
 
     def _read_gate(self) -> Gate | None:
         try:
@@ -138,15 +144,10 @@ class Call:
         self._api_url = api_url
         self._reader = ResponseReader()
         self._next_entry_bytes = 0
-        self._final: Entry | None = None
+        self._final: list[Entry] = []
         self._is_free = False
         self._is_paid = request.is_paid
-        self._guess = Usage(
-            model=request.guess_model(),
-            api_url=api_url,
-            input_tokens=request.estimate_tokens(),
-            is_estimate=True,
-        )
+        self._guess = request.estimate_usage()._replace(api_url=api_url)
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
         self._journal = os.open(counter.locate_journal(account), flags, 0o600)
         try:
@@ -171,7 +172,7 @@ class Call:
             step = min(max(reader.size_bytes // 2, STEP_MIN_BYTES), STEP_MAX_BYTES)
             self._next_entry_bytes = reader.size_bytes + step
             usage = self._sum_up()
-            if self._final is None and usage is not None:
+            if not self._final and usage is not None:
                 self._store(Entry(self._id, is_final=False, usage=usage))
                 crashpoint(CALL_STREAMING)
 
@@ -195,42 +196,63 @@ class Call:
         usage = self._sum_up()
         if usage is not None and not (self._reader.report.usage.model or self._reader.first_model):
             usage = usage._replace(model=self._request.read_model())
-        entry = Entry(self._id, is_final=True, usage=usage)
+        entries = [Entry(self._id, is_final=True, usage=usage)]
+        if usage is not None:
+            entries[:0] = self._list_other_attempts(usage)
         self._counter.running.discard(self._id)
-        if entry != self._final and (self._is_paid or usage is not None):
-            self._final = entry
-            self._store(entry)
+        if entries != self._final and (self._is_paid or usage is not None):
+            self._final = entries
+            self._store(*entries)
             crashpoint(CALL_COUNTED)
             self._counter.ring()
+
+    def _list_other_attempts(self, answer: Usage) -> list[Entry]:
+        """Each has an entry of its own, because its model and context length set its price."""
+        entries = []
+        for number, attempt in enumerate(self._reader.report.other_attempts):
+            model = attempt.model or self._request.read_model() or answer.model
+            is_same_model = not attempt.model or attempt.model == answer.model
+            usage = attempt._replace(
+                model=model,
+                api_url=self._api_url,
+                service_tier=answer.service_tier,
+                speed=answer.speed if is_same_model else "",
+                stated_micros=None if answer.stated_micros is None else 0,  # the answer's has it
+            )
+            entries.append(Entry(f"{self._id}.{number}", is_final=True, usage=usage))
+        return entries
 
     def _sum_up(self) -> Usage | None:
         """Return what was reported, completed by estimates. None means that the call is free."""
         reader = self._reader
         output_tokens = reader.estimate_output_tokens()
         usage = reader.report.usage
-        is_reported = bool(usage.input_tokens or usage.output_tokens)
+        is_reported = usage.has_tokens or usage.stated_micros is not None
         if not is_reported and (self._is_free or reader.has_failed or not self._is_paid):
             return None
+        if not is_reported and self._guess.fee_micros:
+            return self._guess
         model = usage.model or reader.first_model or self._guess.model
         usage = usage._replace(model=model, api_url=self._api_url)
-        if not usage.input_tokens:
+        if not usage.input_tokens and self._guess.input_tokens:
             usage = usage._replace(input_tokens=self._guess.input_tokens, is_estimate=True)
         if not reader.report.is_final:
             output_tokens = max(output_tokens, usage.output_tokens)
             usage = usage._replace(output_tokens=output_tokens, is_estimate=True)
+            usage = usage._replace(stated_micros=None)  # it covers only a part
         return usage
 
-    def _store(self, entry: Entry) -> None:
+    def _store(self, *entries: Entry) -> None:
         try:
-            self._append(entry)
+            self._append(*entries)
         except OSError as error:
             self._counter.report_failure(self._account, error)
 
-    def _append(self, entry: Entry) -> None:
+    def _append(self, *entries: Entry) -> None:
         """A write survives any kill. The runner flushes it to disk, so that no token waits."""
-        line = encode_entry(entry)
-        if os.write(self._journal, line) < len(line):
-            os.write(self._journal, line)  # this raises the cause
+        lines = b"".join(map(encode_entry, entries))
+        if os.write(self._journal, lines) < len(lines):
+            os.write(self._journal, lines)  # this raises the cause
 
 
 def _read_from(path: str, offset: int) -> bytes:

@@ -11,7 +11,7 @@ knows that every call in it is over, even one whose proxy was killed before its 
 
 import json
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from corral.runner.network.counting.usage import Usage
 
@@ -19,6 +19,8 @@ JOURNAL_SUFFIX: Final = ".calls"
 TOTAL_SUFFIX: Final = ".total"
 GATE_SUFFIX: Final = ".gate"
 BELL_SUFFIX: Final = ".bell"
+# These precede their entry on a line of their own, because release 0.11 skips an entry with them.
+_AMOUNTS: Final = ("stated_micros", "fee_micros")
 
 
 class Gate(NamedTuple):
@@ -27,7 +29,7 @@ class Gate(NamedTuple):
     account: str
     refusal: str = ""  # why no call may be made
     priced_bytes: int = 0  # of the journal
-    unpriced_max: int = 0  # a call waits while more finished calls than this are not priced
+    unpriced_max: int | None = None  # a call waits while more finished calls are not priced
 
 
 class Entry(NamedTuple):
@@ -43,17 +45,28 @@ class Entry(NamedTuple):
 
 def encode_entry(entry: Entry) -> bytes:
     """The first newline ends a line that a full disk has cut off."""
-    usage = None
+    lines = []
+    fields = None
     if entry.usage is not None:
-        usage = {name: value for name, value in entry.usage._asdict().items() if value}
-    return f"\n{json.dumps([entry.call, entry.is_final, usage])}\n".encode()
+        defaults = Usage._field_defaults
+        fields = {name: one for name, one in entry.usage._asdict().items() if one != defaults[name]}
+        if amounts := {name: fields.pop(name) for name in _AMOUNTS if name in fields}:
+            lines.append(json.dumps([entry.call, amounts]))
+    lines.append(json.dumps([entry.call, entry.is_final, fields]))
+    return "\n".join(["", *lines, ""]).encode()
 
 
 def parse_entries(journal: bytes) -> Iterator[Entry]:
     """Skip damaged lines."""
+    amounts: dict[str, dict[str, Any]] = {}
     for line in filter(None, journal.split(b"\n")):
         try:
-            call, is_final, fields = json.loads(line)
-            yield Entry(call, is_final, None if fields is None else Usage(**fields))
+            match json.loads(line):
+                case [call, dict(fields)]:
+                    amounts[call] = fields
+                case [call, is_final, None]:
+                    yield Entry(call, is_final, None)
+                case [call, is_final, fields]:
+                    yield Entry(call, is_final, Usage(**fields, **amounts.pop(call, {})))
         except ValueError, TypeError:
             continue

@@ -6,21 +6,34 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from corral.runner.network.counting.usage import BYTES_PER_TOKEN, MODEL_MAX_CHARS
+from corral.runner.network.counting.usage import BYTES_PER_TOKEN, MODEL_MAX_CHARS, Usage
 
 LARGE_BODY_BYTES: Final = 512 * 1024  # only a larger one is searched for media, which takes time
 MEDIUM_TOKENS: Final = 2000  # for an image or a document, whose bytes say little
+# Flat prices in millionths of a US dollar, for a response that reports no usage.
+SEARCH_MICROS: Final = 10_000  # OpenAI's fee
+IMAGE_MICROS: Final = 250_000
+OTHER_MICROS: Final = 10_000
 _FREE_METHODS: Final = ("GET", "HEAD", "DELETE")
 # A server might end the path at one of the excluded characters, and serve another endpoint.
 _PLAIN_PATH: Final = r"(?:[^;#%\\]|%2[0Ff]|%40)*"
 _COUNTABLE: Final = re.compile(
     rf"{_PLAIN_PATH}(/(messages|responses|responses/compact|completions|embeddings)/?"
+    r"|/memories/trace_summarize"
     r"|:(generateContent|streamGenerateContent|embedContent|batchEmbedContents))"
 )
 _FREE: Final = re.compile(
     rf"{_PLAIN_PATH}(/(count_tokens|input_tokens|tokenize|moderations|files|cancel|api/show)"
+    r"|/api/(event_logging(/v\d)?/batch|claude_code/metrics|eval/[\w-]+)|/v1/(logs|metrics|traces)"
     r"|:countTokens)"
 )
+# These start work or rent storage that is billed later, and that one request can make of any size.
+_UNBOUNDED: Final = re.compile(
+    r"batch|fine[-_]?tun|tunedModels|tuningJobs|LongRunning|cachedContents|/(videos?|realtime|live"
+    r"|threads|runs|evals|sessions|deployments|interactions|vector_stores|containers)(/|$)",
+    re.IGNORECASE,
+)
+_AZURE_DEPLOYMENT: Final = re.compile(r"/openai/deployments/[^/]+(?=/)")  # it names a model
 _MODEL_IN_PATH: Final = re.compile(r"/models/([^/:]+):")
 _MODEL_IN_BODY: Final = re.compile(rb'"model"\s*:\s*"([^"]*)"')
 _BACKGROUND: Final = re.compile(rb'kground"\s*:\s*[t"1]')  # a search is faster from a rare letter
@@ -45,21 +58,34 @@ class ModelRequest:
     @property
     def is_paid(self) -> bool:
         """Whether it costs something even if no usage is reported."""
-        if _FREE.fullmatch(self.path):
-            return False
-        return bool(_COUNTABLE.fullmatch(self.path) or self.guess_model())
+        return not _FREE.fullmatch(self.path)
 
     def find_obstacle(self) -> str:
-        """Return why the cost of this call cannot be counted, or nothing."""
+        """Return why this call could cost any amount without being counted, or nothing."""
         if self.is_read_only or _FREE.fullmatch(self.path):
             return ""
         if not _COUNTABLE.fullmatch(self.path):
-            return "this endpoint does not report its usage in tokens"
+            is_plain = re.fullmatch(_PLAIN_PATH, self.path) and "%2f" not in self.path.lower()
+            if is_plain and not _UNBOUNDED.search(_AZURE_DEPLOYMENT.sub("", self.path)):
+                return ""
+            return "this endpoint does not report its usage, and could cost any amount"
+        if "/responses" not in self.path:
+            return ""
         if self.body is None:
-            return "its body is compressed or too large"
-        if "/responses" in self.path and self._is_background(self.body):
+            return "its body is compressed or too large, so it could start a background response"
+        if self._is_background(self.body):
             return "a background response does not report its usage"
         return ""
+
+    def estimate_usage(self) -> Usage:
+        """Return what the call counts as until its response reports more: its input, or a fee."""
+        model = self.guess_model()
+        if _COUNTABLE.fullmatch(self.path) or not self.is_paid:
+            return Usage(model, input_tokens=self.estimate_tokens(), is_estimate=True)
+        if self.path.rstrip("/").endswith("/alpha/search"):  # Codex's
+            return Usage(model, web_searches=1, fee_micros=SEARCH_MICROS)
+        fee_micros = IMAGE_MICROS if "/images/" in self.path else OTHER_MICROS
+        return Usage(model, is_estimate=True, fee_micros=fee_micros)
 
     def guess_model(self) -> str:
         """Return the first model that the request names. It does not parse the body."""

@@ -18,11 +18,13 @@ LINE_TAIL_BYTES: Final = 64 * 1024
 SAMPLE_BYTES: Final = 4096
 STREAM_BYTES_PER_TOKEN_MAX: Final = 400  # for events of an unknown kind
 _USAGE: Final = re.compile(rb'"(usage|usageMetadata)"\s*:\s*(?=\{)')
+_REPORT: Final = re.compile(rb'"(usage|usageMetadata|groundingMetadata)"\s*:\s*(?=\{)')
 _MODEL: Final = re.compile(rb'"model(?:Version)?"\s*:\s*"([^"]+)"')
 _TEXT: Final = re.compile(
     rb'"(?:text|delta|content|thinking|partial_json|arguments|reasoning|reasoning_content)"'
     rb': ?"((?:[^"\\]++|\\.)*+)'
 )
+_QUERIES: Final = b'"webSearchQueries"'
 _ECHO: Final = re.compile(rb"response\.(created|in_progress|queued)")  # these repeat the request
 
 
@@ -51,7 +53,8 @@ class ResponseReader:
                 return self._feed_json(chunk)
         if self._unfinished or not chunk.endswith(b"\n"):
             chunk = self._complete_lines(chunk)
-        return b'"usage' in chunk and self._read_lines(chunk)
+        may_report = b'"usage' in chunk or _QUERIES in chunk
+        return may_report and self._read_lines(chunk)
 
     def finish(self) -> None:
         """Call at the end of a response that was not cut off."""
@@ -105,12 +108,15 @@ class ResponseReader:
 
     def _read_lines(self, lines: bytes) -> bool:
         end = 0
-        while found := _USAGE.search(lines, end):
+        while found := _REPORT.search(lines, end):
             start = lines.rfind(b"\n", 0, found.start()) + 1
             end = lines.find(b"\n", found.end()) + 1 or len(lines)
             line = lines[start:end]
+            if _QUERIES in line:  # it may lack a count
+                self._read_running_count()
             self._running_count = b""
-            if found[1] == b"usage" or self.report.is_final or b'"finishReason"' in line:
+            is_last = self.report.is_final or b'"finishReason"' in line
+            if found[1] == b"usage" or is_last or _QUERIES in line:
                 self._read_value(line)
             else:
                 self._running_count = line

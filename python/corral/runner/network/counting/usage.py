@@ -7,7 +7,7 @@ MODEL_MAX_CHARS: Final = 200
 
 
 class Usage(NamedTuple):
-    """The tokens of one response. Long-context rates depend on it, so never add two up."""
+    """The tokens of one attempt. Long-context rates depend on it, so never add two up."""
 
     model: str = ""  # as the response names it, or else the request. Empty if neither does.
     api_url: str = ""  # the server's base URL, such as https://api.openai.com/v1
@@ -20,3 +20,9 @@ class Usage(NamedTuple):
     service_tier: str = ""  # such as `priority` or `flex`
     speed: str = ""  # Anthropic's `fast`
     is_estimate: bool = False  # some tokens were estimated from bytes
+    stated_micros: int | None = None  # the whole cost, if the response states it
+    fee_micros: int = 0  # a gateway's fee on top of the tokens, or a call's flat price
+
+    @property
+    def has_tokens(self) -> bool:
+        return bool(self.input_tokens or self.output_tokens)
