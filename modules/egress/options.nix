@@ -96,8 +96,8 @@ let
             type = types.listOf optionTypes.hostPattern;
             default = [ ];
             example = [
-              "pypi.org"
-              "*.pythonhosted.org"
+              "packages.example.org"
+              "*.cdn.example.org"
               "cache.example.org:8443"
             ];
             description = ''
