@@ -4,7 +4,6 @@ In the lab's namespace, opencode.ai and the providers' names lead to a mock.
 """
 
 import os
-from pathlib import Path
 
 import pytest
 
@@ -13,7 +12,7 @@ from tests.agents.test_isolation import list_options, say, start_mocks
 from tests.agents.test_parity import GATEWAY, SIDE_HOSTS, read_calls
 from tests.agents.test_sandbox import open_shell
 from tests.contract.local.kit import WAIT_S
-from tests.harness.agents.lab import AgentLab, find_acp_command, write
+from tests.harness.agents.lab import OPENCODES, AgentLab, write
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
 MISSING = "neither a key nor a login"
@@ -50,11 +49,11 @@ def list_model_hosts(lab):
         ("opencode", ["--sandbox"]),
         ("opencode", ["--isolate", "--allow-host=opencode.ai"]),
         ("opencode-2", []),
+        ("opencode-2", ["--isolate", "--allow-host=opencode.ai"]),
     ],
 )
 def test_without_a_key_nothing_is_sent_until_the_chat_chooses(lab, agent, flags):
-    if agent != "opencode":
-        (lab.root / "bin/opencode").symlink_to(Path(find_acp_command(agent)[0]))
+    lab.select_version(agent)
     shell = open_shell(lab)
     with start(lab, shell, *flags):
         assert MISSING in shell.printed
@@ -66,7 +65,9 @@ def test_without_a_key_nothing_is_sent_until_the_chat_chooses(lab, agent, flags)
     assert set(list_model_hosts(lab)) == {"opencode.ai"}
 
 
-def test_a_keyless_server_gets_the_conversation_and_its_title(lab):
+@pytest.mark.parametrize("agent", OPENCODES)
+def test_a_keyless_server_gets_the_conversation_and_its_title(lab, agent):
+    lab.select_version(agent)
     provider = {
         "npm": "@ai-sdk/openai-compatible",
         "models": {"coder": {}},

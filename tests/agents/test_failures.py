@@ -12,7 +12,14 @@ from corral.runner.acp.output.passages import quote_remarks
 from corral.runner.acp.output.transcript import CUT_OFF
 from tests.agents.test_turns import CLAUDES, PRESETS, share_channels
 from tests.contract.agents import AgentChannel, files_of, house_with
-from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, find_preset, write
+from tests.harness.agents.lab import (
+    OPENCODES,
+    SUBSCRIPTION,
+    AgentLab,
+    find_acp_command,
+    find_preset,
+    write,
+)
 
 ZONE = "Asia/Kolkata"
 
@@ -39,7 +46,7 @@ def lab():
         yield started
 
 
-@pytest.mark.parametrize("agent", [*CLAUDES, "codex"])
+@pytest.mark.parametrize("agent", [*CLAUDES, "codex", "claude-nixpkgs", "codex-nixpkgs"])
 async def test_a_usage_limit_is_reported_with_its_reset_time(lab, agent):
     async with open_chat(lab, agent) as chat:
         for hours in (120, 2):  # in a new process, and then in one that has answered
@@ -82,7 +89,7 @@ async def test_codexs_warning_follows_its_first_answer(lab):
     assert reply.content.startswith(b"Paris\n\n(Warning from the agent: ")
 
 
-@pytest.mark.parametrize("agent", ["claude", "codex", "gemini", "opencode"])
+@pytest.mark.parametrize("agent", ["claude", "codex", "gemini", *OPENCODES])
 async def test_a_model_that_returns_nothing_is_a_failure(lab, agent):
     async with open_chat(lab, agent) as chat:
         failed = await chat.say("EMPTY{{}}")
@@ -98,6 +105,8 @@ async def test_a_model_that_returns_nothing_is_a_failure(lab, agent):
         ("codex", "HTTP429 CODE{{project_spend_limit_exceeded}}", "spend limit"),
         ("claude", "HTTP429 AFTER90 ERROR{{Over its monthly usage threshold.}}", "higher tier"),
         ("claude", "HTTP413", "too large"),
+        ("opencode-2", "HTTP402 ERROR{{Insufficient credits}}", "out of credit"),
+        ("opencode-2", "HTTP400 ERROR{{The model x does not exist}}", "!model"),
         ("codex", "HTTP502 ERROR{{certificate_invalid}}", "TLS certificate"),
         ("codex", "HTTP400 CODE{{cyber_policy}} ERROR{{Possible cybersecurity risk.}}", "policy"),
         ("codex", "HTTP400 ERROR{{Your organization must be verified.}}", "verified organisation"),
@@ -114,7 +123,7 @@ async def test_an_error_that_waiting_cannot_cure_is_named(lab, agent, refusal, c
     assert b"later" not in failed.content
 
 
-@pytest.mark.parametrize("agent", ["claude", "codex"])  # the others report a regular end
+@pytest.mark.parametrize("agent", ["claude", "codex", "opencode-2"])  # the others end as usual
 async def test_the_output_limit_is_named_and_the_cut_answer_is_kept(lab, agent):
     async with open_chat(lab, agent) as chat:
         notice = (await chat.say("CUT{{}}")).content
@@ -137,6 +146,20 @@ async def test_claudes_compaction_is_reported_as_it_ended(lab):
         assert failed.outcome == "failed"
         assert b"could not compact" in failed.content
         assert b"compacted the conversation" in (await chat.say("/compact")).content
+
+
+@pytest.mark.parametrize("agent", ["codex", "codex-nixpkgs"])  # only the first sends an error
+async def test_a_cut_connection_or_an_outage_of_codex_can_be_retried(lab, agent):
+    async with open_chat(lab, agent) as chat:
+        for status, kind in ((0, Kind.UNREACHABLE), (529, Kind.SERVER), (429, Kind.RATE_LIMIT)):
+            with lab.outage(status):
+                failed = await chat.say("go")
+            assert CAUSES[kind] in failed.content.decode()
+        failed = await chat.say("BREAK{{half}} SAY{{whole}}")
+        assert CAUSES[Kind.UNREACHABLE] in failed.content.decode()
+        assert b"disconnected" not in failed.content
+        failed = await chat.say("HTTP404 ERROR{{nothing here}}")
+        assert CAUSES[Kind.UNREACHABLE] not in failed.content.decode()
 
 
 async def test_codexs_server_and_model_errors_are_failures(lab):

@@ -20,7 +20,15 @@ from tests.agents.test_handoff import SCOUT, open_conversation
 from tests.agents.test_private_home import run_script, set_up_account, start_sshd
 from tests.agents.test_sandbox import open_shell
 from tests.harness.a2a.peers import accepts
-from tests.harness.agents.lab import ENVIRONMENT, MODEL_URL, AgentLab, home_files, write
+from tests.harness.agents.lab import (
+    ENVIRONMENT,
+    MODEL_URL,
+    OPENCODES,
+    AgentLab,
+    find_preset,
+    home_files,
+    write,
+)
 from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start
 
@@ -187,18 +195,20 @@ async def test_three_people_share_an_agent_and_nothing_else(agent, blockbuster):
                 assert "PLANT-" not in json.dumps(await room.person.history(room.id))
 
 
-@pytest.mark.parametrize("agent", ["gemini", "opencode"])
+@pytest.mark.parametrize("agent", ["gemini", *OPENCODES])
 async def test_a_conversation_takes_only_its_session_into_its_directory(agent, blockbuster):
     blockbuster.deactivate()
     ready_to_start()
     async with contextlib.AsyncExitStack() as stack:
         lab = stack.enter_context(AgentLab(share=[synapse.find_python().parents[1]]))
+        lab.select_version(agent)
         base = lab.home / "up"
         config = json.dumps(home_files("")[".config/opencode/opencode.json"])
         write(lab.home / "keys", f"OPENCODE_CONFIG_CONTENT='{config}'")
         shell = open_shell(lab)
-        options = [f"--dir={base}", "--bridge", f"--preset={agent}", "--env-file=~/keys"]
-        options += ["--permissions=allow", *(f"--env={name}" for name in ENVIRONMENT)]
+        options = [f"--dir={base}", "--bridge", f"--preset={find_preset(agent)}"]
+        options += ["--env-file=~/keys", "--permissions=allow"]
+        options += [f"--env={name}" for name in ENVIRONMENT]
         with shell.up("--sandbox", *options):
             rooms = await open_rooms(lab, base, stack)
             for name in ("ada", "bob"):

@@ -18,7 +18,15 @@ from tests.agents.test_sandbox import open_shell
 from tests.agents.test_work import call
 from tests.contract.agents import create_repository
 from tests.contract.local.kit import WAIT_S
-from tests.harness.agents.lab import MODEL_PORT, AgentLab, system_tool, write, write_script
+from tests.harness.agents.lab import (
+    MODEL_PORT,
+    OPENCODES,
+    AgentLab,
+    find_preset,
+    system_tool,
+    write,
+    write_script,
+)
 from tests.harness.replication import certificates
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
@@ -89,13 +97,16 @@ def run(lab, shell, command):
         ("codex", "OPENAI_API_KEY"),
         ("gemini", "GEMINI_API_KEY"),
         ("opencode", "ANTHROPIC_API_KEY"),
+        ("opencode-2", "ANTHROPIC_API_KEY"),
     ],
 )
 def test_a_preset_has_no_key_and_reaches_a_host_only_after_a_yes(lab, agent, variable):
+    lab.select_version(agent)
     write(lab.work / "search", SEARCH)
     found = lab.work / "found"
     shell = open_shell(lab)
-    with shell.up("--isolate", f"--preset={agent}", *list_options(lab, variable)) as process:
+    preset = f"--preset={find_preset(agent)}"
+    with shell.up("--isolate", preset, *list_options(lab, variable)) as process:
         assert say(lab, shell, "SAY{{hello}}") == "reply: hello\n"
         assert lab.list_keys(0) == {KEY}
         assert f"(The sandbox refused `{REGISTRY}`.)" in run(lab, shell, "sh search")
@@ -163,7 +174,9 @@ def test_an_earlier_conversation_goes_on_to_install_a_package_and_push(lab, agen
 
 
 @pytest.mark.parametrize("flag", ["--no-sandbox", "--sandbox"])
-def test_opencode_uses_its_keys_provider_or_asks_for_a_model(lab, flag):
+@pytest.mark.parametrize("agent", OPENCODES)
+def test_opencode_uses_its_keys_provider_or_asks_for_a_model(lab, flag, agent):
+    lab.select_version(agent)
     (lab.home / ".config/opencode/opencode.json").unlink()
     shell = open_shell(lab)
     *options, readable = list_options(lab, "ANTHROPIC_API_KEY")

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shutil
-from pathlib import Path
 
 import pytest
 
@@ -13,7 +12,7 @@ from tests.agents.test_isolation import KEY, REGISTRY, list_options, run, say, s
 from tests.agents.test_sandbox import open_shell
 from tests.agents.test_work import call
 from tests.contract.local.kit import WAIT_S
-from tests.harness.agents.lab import OTHER_AGENTS, AgentLab, find_acp_command, find_preset, write
+from tests.harness.agents.lab import AgentLab, find_preset, write
 from tests.lint.repository import ROOT
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
@@ -97,12 +96,11 @@ def observe(lab, agent, variable, flag):
         ("codex", "OPENAI_API_KEY"),
         ("gemini", "GEMINI_API_KEY"),
         ("opencode", "OPENROUTER_API_KEY"),
+        ("opencode-2", "OPENROUTER_API_KEY"),
     ],
 )
 def test_isolation_changes_only_what_the_manual_names(lab, agent, variable):
-    if agent in OTHER_AGENTS:
-        program = Path(find_acp_command(agent)[0])
-        (lab.root / "bin" / program.name).symlink_to(program)
+    lab.select_version(agent)
     write(lab.work / "opencode.json", {"model": "openrouter/anthropic/claude-sonnet-4.5"})
     write(lab.work / ".claude/settings.json", {"skipWebFetchPreflight": True})
     sandboxed = observe(lab, agent, variable, "--sandbox")

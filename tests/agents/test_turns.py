@@ -19,6 +19,7 @@ from corral.local.servers.matrix_client import shown
 from corral.local.servers.wait import until_true
 from corral.local.stack.bridge import ghost_of
 from corral.local.stack.cowboy import REDIS, RUNNER
+from corral.runner.vendors.opencode_models import CONFIG
 from tests.contract.agents import AgentChannel, files_of, house_with, lines
 from tests.harness.agents import lab as labs
 from tests.harness.agents.lab import (
@@ -42,7 +43,7 @@ CODEX_PROVIDER = {"name": "proxy", "base_url": f"{MODEL_URL}/v1", "env_key": "OP
 CODEX = {"model_provider": "proxy", "model_providers": {"proxy": CODEX_PROVIDER}}
 OPENCODE = home_files("")[".config/opencode/opencode.json"] | {"permission": {}}
 CLAUDES = ("claude", "claude-oldest")
-EVERY = (*AGENTS, "claude-oldest")
+EVERY = (*AGENTS, "claude-oldest", "opencode-2")
 # Another model, a permitted mode and one that asks less.
 CHOICES = {
     "claude": ("sonnet", "plan", "acceptEdits"),
@@ -91,7 +92,9 @@ def runner_for(lab, agent, **variables):
     preset = PRESETS[find_preset(agent)].runner
     program = labs.find_acp_command(agent) if agent in OTHER_AGENTS else preset.command
     variables |= {**preset.environment, **MODEL_SETTINGS[find_preset(agent)], "HOME": str(home)}
-    command = lab.command("env", *map("=".join, variables.items()), *program)
+    # The runner adds to opencode's settings, so the command must not replace them.
+    assigned = [f"{name}={text}" for name, text in variables.items() if name != CONFIG]
+    command = lab.command("env", *assigned, *program)
     return preset.model_dump() | {"command": command, "environment": variables}
 
 

@@ -20,7 +20,7 @@ from tests.agents.test_turns import (
     share_channels,
 )
 from tests.contract.agents import AgentChannel, create_repository, files_of, git, house_with
-from tests.harness.agents.lab import AGENTS, AgentLab, find_preset, write
+from tests.harness.agents.lab import AGENTS, OPENCODES, AgentLab, find_preset, write
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 CALL_COST_MICROS = {"claude": 24, "claude-oldest": 30}  # of one request to the scripted model
@@ -65,12 +65,16 @@ async def start(lab, tmp_path_factory):
         await house.__aexit__(None, None, None)
 
 
+def name_file(agent, path):
+    return {"path" if agent == "opencode-2" else "filePath": str(path)}
+
+
 def read_file(agent, path):
     return {
         "claude": call("Read", file_path=str(path)),
         "codex": f"RUN{{{{cat {path}}}}}",
         "gemini": call("read_file", file_path=str(path)),
-        "opencode": call("read", filePath=str(path)),
+        "opencode": call("read", **name_file(agent, path)),
     }[find_preset(agent)]
 
 
@@ -79,7 +83,7 @@ def write_file(agent, path, text):
         "claude": call("Write", file_path=str(path), content=text),
         "codex": f"RUN{{{{printf %s '{text}' > {path}}}}} ESCALATE",
         "gemini": call("write_file", file_path=str(path), content=text),
-        "opencode": call("write", filePath=str(path), content=text),
+        "opencode": call("write", **name_file(agent, path), content=text),
     }[find_preset(agent)]
 
 
@@ -89,7 +93,7 @@ def edit_file(agent, path, old, new):
         "gemini": call(
             "replace", file_path=str(path), old_string=old, new_string=new, instruction="Edit"
         ),
-        "opencode": call("edit", filePath=str(path), oldString=old, newString=new),
+        "opencode": call("edit", **name_file(agent, path), oldString=old, newString=new),
     }[find_preset(agent)]
 
 
@@ -169,7 +173,7 @@ async def test_files_that_were_read_or_written_are_sent_unchanged_or_not_at_all(
     assert reply.content.count(b"was not sent") == 2
 
 
-@pytest.mark.parametrize("agent", [*CLAUDES, "gemini", "opencode"])
+@pytest.mark.parametrize("agent", [*CLAUDES, "gemini", *OPENCODES])
 async def test_an_edit_begins_with_its_file_and_shows_its_lines_once(start, agent):
     old, new = ("\n".join(f"{word} {n:050}" for n in range(30)) for word in ("old", "new"))
     house, work = await start(agent, allow_always=True)

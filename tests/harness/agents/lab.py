@@ -221,6 +221,12 @@ class AgentLab(contextlib.ExitStack):
     def acp(self, agent):
         return self.command(*find_acp_command(agent))
 
+    def select_version(self, agent):
+        """Put the program of one of `OTHER_AGENTS` first on the lab's PATH."""
+        if agent in OTHER_AGENTS:
+            program = Path(find_acp_command(agent)[0])
+            (self.root / "bin" / program.name).symlink_to(program)
+
     def release(self, gate):
         """Let a reply continue past `HOLD{{gate}}`."""
         self._log.with_name(gate).touch()
@@ -362,6 +368,7 @@ class AgentLab(contextlib.ExitStack):
             self.root / "enter",
             "for name in $(compgen -e); do",
             "  case $name in CORRAL_* | COWBOY_* | TAMQ_* | PWD | CODEX_PATH | *_AUTO_MEMORY) ;;",
+            "  OPENCODE_CONFIG_CONTENT | OPENCODE_PERMISSION) ;;",
             '  *) unset "$name" ;; esac',
             "done",
             "export " + shlex.join(f"{k}={v}" for k, v in self._environment.items()),

@@ -39,6 +39,7 @@ each response of a conversation reports those, and is logged to DIRECTORY/paid.
 
 A tool is reached as a real model reaches it: Claude's deferred tools after a `ToolSearch`, and most
 of Codex's from a script for its `exec` tool. `CALL{{exec "source" }}` runs any such script.
+opencode 2 has its MCP tools behind `execute`.
 """
 
 import asyncio
@@ -68,6 +69,12 @@ const names = ALL_TOOLS.map(tool => tool.name).sort((a, b) => a.length - b.lengt
 const name = names.find(name => name.endsWith(suffix));
 const result = name ? await tools[name](input) : `no tool ${suffix} among ${names.join(", ")}`;
 text(result.output ?? result);
+"""
+OPENCODE_CALL = """
+for (const space of Object.keys(tools))
+  for (const name of Object.keys(tools[space]))
+    if (name.endsWith(suffix)) return await tools[space][name](input);
+return `no tool ${suffix}`;
 """
 GEMINI_ROUTING = json.dumps({"complexity_reasoning": "Scripted", "complexity_score": 1})
 GOAL_START = '<codex_internal_context source="goal">'
@@ -165,6 +172,9 @@ def call_tool(suffix, arguments, body):
     if "exec" in tools:
         script = f"const [suffix, input] = {json.dumps([suffix, arguments])};{NESTED_CALL}"
         return Response(tool="exec", arguments=script, namespace=tools["exec"])
+    if "execute" in tools:
+        script = f"const [suffix, input] = {json.dumps([suffix, arguments])};{OPENCODE_CALL}"
+        return Response(tool="execute", arguments={"code": script})
     # Claude Code lists its deferred tools in a message, one on each line.
     deferred = re.findall(rf'\\n([\w-]*{suffix})(?=\\n|")', json.dumps(body.get("messages")))
     if deferred and "ToolSearch" in tools:

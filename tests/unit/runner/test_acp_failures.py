@@ -2,15 +2,20 @@
 
 import time
 from datetime import UTC, datetime, timedelta
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from corral.core.failures.kinds import Cure, Kind, find_cure
 from corral.core.failures.resets import read_reset
 from corral.core.failures.texts import CAUSES
+from corral.runner.acp.connection import Connection
 from corral.runner.acp.errors import ErrorSigns, allow_retry
+from corral.runner.acp.rpc import RequestError
 from corral.runner.acp.session.slash_commands import SlashCommands
 from corral.runner.replies.outcome import AgentError
+from corral.runner.vendors import codex
+from corral.runner.vendors.registry import find_vendor
 
 NOW = datetime(2026, 12, 28, 12, 0, 30, tzinfo=UTC)
 
@@ -190,6 +195,35 @@ def test_an_outage_is_only_what_waiting_can_cure(words, is_outage):
         failure = judge_error(words, data)
         backs_off = find_cure(failure.kind) is Cure.BACK_OFF
         assert backs_off == bool(failure.safe_stop_ms) == is_outage
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "kind"),
+    [
+        ("stream disconnected before completion: error sending request", "other", Kind.UNREACHABLE),
+        ("unexpected status 529: Overloaded", {"httpConnectionFailed": {}}, Kind.SERVER),
+        ("unexpected status 404 Not Found", {"httpConnectionFailed": {}}, Kind.UNKNOWN),
+    ],
+)
+async def test_codexs_error_takes_its_cause_from_the_text_before_it(words, code, kind):
+    data = {"message": "Codex turn failed.", "codexErrorInfo": code}
+    connection = Mock(is_closing=False, has_died=lambda: False, signs=ErrorSigns())
+    connection.vendor = find_vendor(codex.NAME, "2.18.0")
+    connection._rpc = Mock(
+        send_request=AsyncMock(side_effect=RequestError(-32603, "Internal error", data))
+    )
+    chunk = {"sessionUpdate": "agent_message_chunk", "content": {"type": "text", "text": words}}
+    connection.vendor.translate_update(
+        {"_meta": {"codex": {"threadStatus": {"type": "systemError"}}}}
+    )
+    connection.vendor.translate_update(chunk)
+    with pytest.raises(AgentError) as raised:
+        await Connection.call(connection, "session/prompt")
+    assert raised.value.failure.kind == kind
+
+    connection.vendor.begin_prompt()
+    connection.vendor.translate_update(chunk | {"messageId": "the model's own words"})
+    assert connection.vendor.find_error_text(data) == ""
 
 
 def test_a_reset_in_data_counts_before_words_but_not_for_money():

@@ -179,13 +179,14 @@ class Connection:
         except RequestError as error:
             has_run = method == "session/prompt"
             outcome = RunOutcome.AGENT_ERROR if has_run else RunOutcome.START_FAILED
-            diagnosis = f"{method}: {error} {error.data or ''}"
+            words = self.vendor.find_error_text(as_object(error.data))
+            diagnosis = f"{method}: {words or error} {error.data or ''}"
             if error.code == AUTH_REQUIRED:
                 cause = errors.describe_login(self.vendor.name)
                 failure = Failure(kind=Kind.LOGIN)
                 raise LoginRequiredError(outcome, cause, diagnosis, failure) from error
             error_type = NotFoundError if error.code == RESOURCE_NOT_FOUND else AgentError
-            text = f"{error.code} {error} {error.data or ''}"
+            text = words or f"{error.code} {error} {error.data or ''}"
             if self.vendor.is_program_lost(text, as_object(error.data)) or self.has_died():
                 self.kill_adapter()
                 raise ConnectionError from error
@@ -273,6 +274,11 @@ class Connection:
             vendor.prepare_launch(plan.command, environment, workplace.channel.directory.parent)
             if plan.shared_memory is not None:
                 vendor.configure_memory(environment, shared=plan.shared_memory)
+            try:
+                variables = vendor.configure_permissions(plan.environment, cwd)
+            except ValueError as error:
+                raise AgentError(RunOutcome.START_FAILED, str(error)) from error
+            environment |= {name.encode(): text.encode() for name, text in variables.items()}
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)
         grant = workplace.prepare_grant(self._launcher.sandbox)
         if self._launcher.sandbox is not None:

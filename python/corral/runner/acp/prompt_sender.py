@@ -158,6 +158,7 @@ class PromptSender:
             request = self._take_follow_up(prompt.follow_up)  # the words of the denial
             text = request.prompt
         await self.control.end_own_prompt()
+        await self.session.end_hidden_turn()
         await self.replies.late.wait_until_silent()
         await self.spending.charge_turn()
         if prompt.is_cancelled:

@@ -52,6 +52,7 @@ from corral.runner.vendors.work_signs import Review, Sign, TurnFailed
 NAME: Final = "@agentclientprotocol/codex-acp"
 _HOME: Final = ("CODEX_HOME", ".codex")
 _ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
+_TURN_FAILED: Final = "Codex turn failed."
 _QUOTA_CODE: Final = "-32003 "  # since adapter 2.14, which sends no `codexErrorInfo` with it
 _OF_SUBAGENT: Final = {"corral": "subagent"}
 _REVIEW_ID: Final = "guardian_assessment:"
@@ -156,6 +157,7 @@ class Codex(Vendor):
     program_argument = "app-server"
     wants_subagent_sessions = True
     _has_failed = False
+    _error_text = ""
 
     def __init__(self, name: str = "", version: str = "") -> None:
         super().__init__(name, version)
@@ -195,6 +197,7 @@ class Codex(Vendor):
 
     def begin_prompt(self) -> None:
         self._has_failed = False
+        self._error_text = ""
 
     def is_planning(self, options: Mapping[str, str]) -> bool:
         return options.get("collaboration_mode") == "plan"  # after `/plan`
@@ -205,6 +208,8 @@ class Codex(Vendor):
                 self._has_failed = status == "systemError"
         if update.get("sessionUpdate") == "subagent_update":
             return self._subagents.translate(update)
+        if update.get("sessionUpdate") == "agent_message_chunk":
+            self._error_text = self.find_hidden_error(update) or ""
         # Only a turn's last message is its answer, and a wait for a command is no reported call.
         message_id = update.get("messageId") or self._message_id
         if update.get("sessionUpdate") == "agent_message_chunk" and message_id != self._message_id:
@@ -235,6 +240,10 @@ class Codex(Vendor):
         text = "" if "messageId" in last_chunk else read_text(last_chunk).strip()
         has_failed = self._has_failed or text.startswith(_ERRORS)
         return text if has_failed and self.name == NAME else None
+
+    def find_error_text(self, data: Mapping[str, Any]) -> str:
+        """Adapter 2.18 follows that chunk with an error, where 2.14 ends the prompt cleanly."""
+        return self._error_text if data.get("message") == _TURN_FAILED else ""
 
     def list_sessions(self, root: Path, folder: Path) -> Iterator[SessionFile]:
         seen = set()

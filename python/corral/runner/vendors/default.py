@@ -152,6 +152,10 @@ class Vendor:
         """Return the error's text if a prompt that ended with a clean stop has failed."""
         return None
 
+    def find_error_text(self, data: Mapping[str, Any]) -> str:
+        """Return the words of an error whose response has only this `data`, and no cause."""
+        return ""
+
     def is_planning(self, options: Mapping[str, str]) -> bool:
         """Whether a config option other than the mode has it only plan. They are given by id."""
         return False
@@ -173,6 +177,7 @@ class Vendor:
     wants_subagent_sessions = False  # nothing else reports a subagent's failure, or stops it
     has_goals = False  # it has `/goal`, and its adapter `_session/goal`
     pursues_goals_alone = False  # by starting turns, also after a session is restored
+    may_have_hidden_turn = False  # which it never reports, and which holds up the next prompt
 
     def has_read_result(self, session_file: Path, call_id: str) -> bool:
         """Whether the model has fetched the result of a command that had outlived its turn."""
@@ -384,6 +389,10 @@ class Vendor:
         Raises `ValueError` or `TypeError` if the `given` settings are invalid.
         """
         return ""
+
+    def configure_permissions(self, environment: Mapping[str, str], folder: Path) -> dict[str, str]:
+        """Return the variables that make it ask in this folder. Raises `ValueError`."""
+        return {}
 
     def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
         """Turn the notes that all conversations share on or off."""

@@ -1,4 +1,4 @@
-"""opencode."""
+"""opencode, in its versions 1 and 2."""
 
 import json
 import re
@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from corral.core.shapes import as_list, as_object, list_diffs, parse_object
-from corral.runner.vendors.default import HomePath, ModelChange, Vendor
+from corral.runner.vendors.default import HomePath, Mark, ModelChange, Vendor
 from corral.runner.vendors.opencode_models import (
     CONFIG,
     FILE_NAMES,
@@ -17,7 +17,10 @@ from corral.runner.vendors.opencode_models import (
     find_configured_model,
     names_own_provider,
     read_configs,
+    read_model,
+    read_providers,
 )
+from corral.runner.vendors.opencode_permissions import PERMISSION, add_rules
 from corral.runner.vendors.providers import (
     ANY_PROVIDER,
     AWS,
@@ -37,7 +40,17 @@ _ONLY_FREE_MODELS: Final = (
     "Until then it has only free models at opencode.ai"
 )
 _OPENROUTER: Final = Endpoint("https://openrouter.ai/api/v1", "OPENROUTER_API_KEY")
-_MODEL_SETTINGS: Final = ("provider", "model", "small_model")
+_MODEL_SETTINGS: Final = ("provider", "providers", "model", "small_model")
+# Version 2's names of errors, in words that the classifier knows.
+_ERROR_CODES: Final = {
+    "output-limit": "max_output_tokens",
+    "provider.internal": "internal_server_error",
+    "provider.quota": "quota",
+    "provider.rate-limit": "rate_limit",
+    "provider.timeout": "timed_out",
+    "provider.transport": "network_error",
+}
+_COMPACTION: Final = "opencode/compaction"
 # Patterns for the keys that are not named after their provider.
 _KEYS: Final = {
     "amazon": r"AWS_\w*(KEY|TOKEN)\w*",
@@ -69,6 +82,42 @@ class Opencode(Vendor):
     # It would install its plugin library there at each start.
     isolated_files: ClassVar = {".config/opencode/.npmrc": b"offline=true\n"}
 
+    def configure_permissions(self, environment: Mapping[str, str], folder: Path) -> dict[str, str]:
+        if not environment.get(PERMISSION, "").strip():
+            return {}
+        config, given = _read_config(environment), _read_config(environment, PERMISSION)
+        if config is None or given is None:  # version 2 would ignore it, and ask nothing
+            name = CONFIG if config is None else PERMISSION
+            raise ValueError(f"{name} is not a JSON object; the operator must correct it")
+        home = HomePath("", "", "").locate_folder(environment)
+        settings = read_configs(environment, folder)
+        return {CONFIG: json.dumps(add_rules(config, given, settings, str(home)))}
+
+    def translate_update(self, update: dict[str, Any]) -> dict[str, Any]:
+        match update:
+            case {"kind": "execute", "rawInput": {"background": True}}:
+                self.may_have_hidden_turn = True  # the command's end starts it
+            case {"_meta": {"opencode/compaction": {"status": status, "messageId": call_id}}}:
+                is_new = status == "started"
+                return {
+                    "sessionUpdate": "tool_call" if is_new else "tool_call_update",
+                    "toolCallId": call_id,
+                    "name": _COMPACTION,
+                    "title": "Compact conversation",
+                    "kind": "think",
+                    "status": "in_progress" if is_new else status,
+                }
+        return update
+
+    def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
+        if as_object(item.get("_meta")).get("opencode/retry"):
+            yield Mark.RETRY
+        if item.get("name") == _COMPACTION:
+            yield Mark.COMPACTION
+
+    def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
+        return _ERROR_CODES.get(str(data.get("errorName")), "")
+
     def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
         is_bash = tool_call.get("kind") == "execute"  # an MCP tool's kind is `other`
         return ("description",) if self.name.lower() == self.program and is_bash else ()
@@ -77,7 +126,7 @@ class Opencode(Vendor):
         provider = find_configured_model(environment, folder).partition("/")[0]
         named = []
         for config in read_configs(environment, folder):
-            for name, entry in as_object(config.get("provider")).items():
+            for name, entry in read_providers(config).items():
                 if provider in ("", name):
                     named += VARIABLE.findall(json.dumps(entry))
         keys = select_variables("|".join(named), environment)
@@ -96,7 +145,7 @@ class Opencode(Vendor):
         providers = [find_configured_model(environment, folder).partition("/")[0]]
         providers += self._read_logins(environment)
         for config in read_configs(environment, folder):
-            providers += as_object(config.get("provider"))
+            providers += read_providers(config)
         return [
             *super().list_account_variables(environment, folder),
             *(_describe_keys(provider) for provider in providers if provider.isprintable()),
@@ -114,6 +163,7 @@ class Opencode(Vendor):
             "pass a provider's key with --add --env NAME",
             "or log in with `opencode auth login`; in a sandbox, with `corral sandbox --login`",
             'or set "model" in opencode.json to a local model, or a free one at opencode.ai',
+            "ignore this after a login with opencode 2, which Corral cannot see",
         ]
 
     def review_model(
@@ -145,7 +195,7 @@ class Opencode(Vendor):
         return parse_object(read_settings(file.locate_folder(environment) / file.name))
 
     def list_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
-        entries = as_object(as_object(_read_config(environment)).get("provider"))
+        entries = read_providers(_read_config(environment) or {})
         endpoints = [_read_endpoint(name, entry, environment) for name, entry in entries.items()]
         return [endpoint for endpoint in endpoints if endpoint.url]
 
@@ -154,10 +204,10 @@ class Opencode(Vendor):
         config = _read_config(environment)
         if config is None:
             return []
-        model = expand_variables(str(config.get("model", "")), environment)
+        model = read_model(config.get("model"), environment)
         if model and not model.startswith("openrouter/"):
             return []
-        entry = as_object(config.get("provider")).get("openrouter")
+        entry = read_providers(config).get("openrouter")
         endpoint = _read_endpoint("openrouter", entry, environment)
         if endpoint.url or not environment.get(endpoint.variable, "").strip():
             return []
@@ -178,7 +228,7 @@ class Opencode(Vendor):
         chosen = _read_chosen_provider(environment)
         if not chosen:
             return list(endpoints)
-        entry = as_object(as_object(_read_config(environment)).get("provider")).get(chosen)
+        entry = read_providers(_read_config(environment) or {}).get(chosen)
         own = _read_endpoint(chosen, entry, environment)
         if own.url:
             return [own]
@@ -205,8 +255,9 @@ class Opencode(Vendor):
         if config is None:
             return []
         # Among OpenRouter's models, it would choose one that only draws images.
-        entries = as_object(config.get("provider")).keys() - {"openrouter"}
-        wants_own = "OPENCODE_API_KEY" in environment or str(config.get("model")).startswith(_OWN)
+        entries = read_providers(config).keys() - {"openrouter"}
+        model = read_model(config.get("model"), environment)
+        wants_own = "OPENCODE_API_KEY" in environment or model.startswith(_OWN)
         if entries and not wants_own:  # so that it chooses among the operator's providers
             config.setdefault("disabled_providers", ["opencode"])
         for provider in PROVIDERS.values():
@@ -238,7 +289,7 @@ class Opencode(Vendor):
 def _may_need_no_key(environment: Mapping[str, str], folder: Path) -> bool:
     """Whether the settings name a server, hold a key, or choose a provider that could be free."""
     for config in read_configs(environment, folder):
-        for entry in as_object(config.get("provider")).values():
+        for entry in read_providers(config).values():
             options = as_object(as_object(entry).get("options"))
             key = expand_variables(str(options.get("apiKey", "")), environment)
             if key or options.get("baseURL"):
@@ -257,9 +308,9 @@ def _describe_keys(provider: str) -> str:
     return rf"{prefix}(AI)?_(\w*KEY|TOKEN)|{_KEYS.get(company, '')}"
 
 
-def _read_config(environment: Mapping[str, str]) -> dict[str, Any] | None:
-    """Return the settings in its variable, or None if they cannot be parsed."""
-    text = environment.get(CONFIG, "")
+def _read_config(environment: Mapping[str, str], variable: str = CONFIG) -> dict[str, Any] | None:
+    """Return the settings in a variable, or None if they cannot be parsed."""
+    text = environment.get(variable, "")
     config = parse_jsonc(text)
     return config if config or "".join(text.split()) in ("", "{}") else None
 
@@ -267,14 +318,16 @@ def _read_config(environment: Mapping[str, str]) -> dict[str, Any] | None:
 def _read_chosen_provider(environment: Mapping[str, str]) -> str:
     """Return the provider of the model that its variable names, or nothing."""
     model = as_object(_read_config(environment)).get("model", "")
-    return expand_variables(str(model), environment).partition("/")[0]
+    return read_model(model, environment).partition("/")[0]
 
 
 def _add_options(config: dict[str, Any], provider: str, **defaults: str) -> None:
-    entries = as_object(config.get("provider"))
+    is_new_form = provider in as_object(config.get("providers"))
+    section, key = ("providers", "settings") if is_new_form else ("provider", "options")
+    entries = as_object(config.get(section))
     entry = as_object(entries.get(provider))
-    entries[provider] = entry | {"options": defaults | as_object(entry.get("options"))}
-    config["provider"] = entries
+    entries[provider] = entry | {key: defaults | as_object(entry.get(key))}
+    config[section] = entries
 
 
 def _read_endpoint(name: str, entry: object, environment: Mapping[str, str]) -> Endpoint:
@@ -282,7 +335,7 @@ def _read_endpoint(name: str, entry: object, environment: Mapping[str, str]) -> 
     known = {provider.opencode_name: provider for provider in PROVIDERS.values()}
     options = as_object(as_object(entry).get("options"))
     url = expand_variables(str(options.get("baseURL", "")), environment)
-    package = str(as_object(entry).get("npm", name)).removeprefix("@ai-sdk/")
+    package = str(as_object(entry).get("npm", name)).rpartition("/")[2]
     header = next(iter(known[package].headers.values())) if package in known else BEARER
     keys = VARIABLE.findall(str(options.get("apiKey")))
     if not keys and name in known:

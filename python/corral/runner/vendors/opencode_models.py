@@ -32,18 +32,39 @@ def read_configs(environment: Mapping[str, str], folder: Path) -> list[dict[str,
 def find_configured_model(environment: Mapping[str, str], folder: Path) -> str:
     """Return the general `model`, or else that of the default agent, which ACP sessions ignore."""
     configs = read_configs(environment, folder)
-    model = _find_setting(configs, "model")
-    if not model:
-        agent = str(_find_setting(configs, "default_agent") or "build")
-        model = _find_setting(configs, "agent", agent, "model")
-    return expand_variables(str(model or ""), environment)
+    agent = str(_find_setting(configs, "default_agent") or "build")
+    model = (
+        _find_setting(configs, "model")
+        or _find_setting(configs, "agents", agent, "model")
+        or _find_setting(configs, "agent", agent, "model")
+    )
+    return read_model(model, environment)
+
+
+def read_model(setting: object, environment: Mapping[str, str]) -> str:
+    """Return PROVIDER/MODEL, or nothing. Version 2 also takes an object, and a `#variant`."""
+    if isinstance(setting, dict):
+        setting = f"{setting.get('providerID')}/{setting.get('model')}"
+    return expand_variables(str(setting or ""), environment).partition("#")[0]
+
+
+def read_providers(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return each provider's settings in version 1's form. Version 2 prefers its own."""
+    providers = dict(as_object(config.get("provider")))
+    for name, value in as_object(config.get("providers")).items():
+        entry = as_object(value)
+        options = as_object(entry.get("settings")) | {"headers": entry.get("headers")}
+        if variables := as_list(entry.get("env")):
+            options.setdefault("apiKey", f"{{env:{variables[0]}}}")
+        providers[name] = entry | {"npm": entry.get("package", name), "options": options}
+    return providers
 
 
 def names_own_provider(environment: Mapping[str, str], folder: Path) -> bool:
     """Whether the settings enable or configure the provider at opencode.ai."""
     configs = read_configs(environment, folder)
     is_enabled = "opencode" in as_list(_find_setting(configs, "enabled_providers"))
-    return is_enabled or _find_setting(configs, "provider", "opencode") is not None
+    return is_enabled or any("opencode" in read_providers(config) for config in configs)
 
 
 def _find_setting(configs: Sequence[Mapping[str, Any]], *keys: str) -> object:

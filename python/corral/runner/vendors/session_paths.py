@@ -22,6 +22,7 @@ _PATH_COLUMNS: Final = (
     ("threads", "rollout_path"),
     ("threads", "cwd"),
     ("session", "directory"),
+    ("session_v2", "directory"),
     ("project", "worktree"),
 )
 

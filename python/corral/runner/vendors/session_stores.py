@@ -15,6 +15,9 @@ from corral.core.sqlfiles import load_sql
 
 SQL = load_sql("corral.runner.vendors", "session_stores.sql")
 GEMINI_MARKER = ".project_root"
+SESSION_TABLES = ("session", "session_v2")  # of opencode 1 and 2
+# Its sessions refer to these rows by their hashes. Each value names the condition for one session.
+_SHARED_ROWS = {"blob": "own_blobs", "instruction_blob": "own_instructions"}
 
 
 def copy_gemini_session(origin: Path, target: Path, session_id: str, directory: str) -> None:
@@ -42,15 +45,21 @@ def copy_opencode_session(origin: Path, target: Path, session_id: str, directory
         # Without its log, a database on a read-only mount opens only as immutable.
         mode = "mode=ro" if Path(f"{file}-wal").exists() else "immutable=1"
         with contextlib.closing(sqlite3.connect(f"{file.as_uri()}?{mode}", uri=True)) as old:
-            project = old.execute(SQL["project"], [session_id]).fetchone()
-            if project is None:
+            projects = {
+                table: project
+                for table in SESSION_TABLES
+                if list_columns(old, table)
+                for (project,) in old.execute(SQL["project"].format(table=table), [session_id])
+            }
+            if not projects:
                 continue
             target.mkdir(parents=True, exist_ok=True)
             with contextlib.closing(sqlite3.connect(target / file.name)) as new, new:
                 new.execute(SQL["begin"])
-                _copy_rows(old, new, {"id": session_id, "project": project[0]})
-                if directory:
-                    new.execute(SQL["move"], [directory, session_id])
+                _copy_rows(old, new, {"id": session_id, "project": [*projects.values()][-1]})
+                for table in projects:
+                    if directory and list_columns(new, table):
+                        new.execute(SQL["move"].format(table=table), [directory, session_id])
 
 
 def _copy_rows(old: sqlite3.Connection, new: sqlite3.Connection, ids: dict[str, str]) -> None:
@@ -61,7 +70,7 @@ def _copy_rows(old: sqlite3.Connection, new: sqlite3.Connection, ids: dict[str, 
             new.execute(definition)
         known = list_columns(new, name)
         columns = [column for column in list_columns(old, name) if column in known]
-        if condition := _choose_rows(name, columns, is_new=is_new):
+        if columns and (condition := _choose_rows(name, columns, is_new=is_new)):
             names = {"table": _quote(name), "columns": ", ".join(map(_quote, columns))}
             rows = old.execute(SQL["read_rows"].format(condition=condition, **names), ids)
             values = ", ".join("?" * len(columns))
@@ -69,14 +78,16 @@ def _copy_rows(old: sqlite3.Connection, new: sqlite3.Connection, ids: dict[str, 
 
 
 def _choose_rows(table: str, columns: list[str], *, is_new: bool) -> str:
-    if table == "session":
+    if table in SESSION_TABLES:
         return "id = :id"
+    if table in _SHARED_ROWS:
+        return SQL[_SHARED_ROWS[table]].rstrip(";\n")
     if table == "project":
         return "id = :project"
     for column in ("session_id", "aggregate_id"):
         if column in columns:
             return f"{column} = :id"
-    return "true" if is_new and columns and "migration" in table else ""
+    return "true" if is_new and "migration" in table else ""
 
 
 def list_columns(database: sqlite3.Connection, table: str) -> list[str]:

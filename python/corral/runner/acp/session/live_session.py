@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -57,12 +57,14 @@ class Session:
         self._plan = connection.plan
         self._workplace = workplace
         self._missing_servers: list[str] = []
+        self._open_params: Mapping[str, object] = {}
         self._is_instructed = self._plan.linked_files != "offer"
 
     async def open(self, schedules: ScheduleTool, transcript: Transcript) -> None:
         """Load or create the session, and note in the transcript what it lacks."""
         channel = self._workplace.channel
         opener = self._create_opener(self._describe_servers(schedules, transcript))
+        self._open_params = opener.params
         is_new = channel.session_id() is None
         forked, note = await self._leave_visited(opener)
         if note:
@@ -90,6 +92,15 @@ class Session:
             self._workplace.add_note(_SUBFOLDER.format(folder))
         for sentence in await self.settings.restore(mode):
             transcript.note(sentence)
+
+    async def end_hidden_turn(self) -> None:
+        """Reopen the session. In a turn that the agent does not report, nobody gets its questions.
+
+        A prompt would wait for their answer for ever, and `session/cancel` ends only a prompt.
+        """
+        if self._connection.vendor.may_have_hidden_turn:
+            await self.call("session/close")
+            await self.call("session/resume", **self._open_params)
 
     async def enforce_mode(self, transcript: Transcript) -> None:
         await self.settings.enforce_mode()
