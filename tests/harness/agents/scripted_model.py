@@ -242,7 +242,7 @@ def resume_task(messages, body, directory):
 
 def find_ending(body):
     """Return `CUT` or `EMPTY`. Either lasts through the agent's own prompts, until a `SAY`."""
-    found = re.findall(r"\b(CUT|EMPTY|SAY)\{\{", json.dumps(body))
+    found = re.findall(r"(?:\b|\\n)(CUT|EMPTY|SAY)\{\{", json.dumps(body))
     return found[-1] if found and found[-1] != "SAY" else None
 
 
