@@ -27,6 +27,7 @@ RELEASES = {
     "0.11": "39e507bb",
 }
 NEWEST = list(RELEASES)[-1]  # the only one that a rollback or a running peer may have
+MIGRATIONS = {"bridge": 52, "cowboy": 3, "gateway": 13, "tamq": 2}  # how many that one has
 # The releases call these two, which some builds of Python lack. The numbers are Linux's.
 PIDFD_CALLS = """
 import os as _os, signal as _signal

@@ -21,6 +21,7 @@ from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
 from tests import suites
 from tests.contract.compat.releases import (
+    MIGRATIONS,
     NEWEST,
     RELEASES,
     extract_release,
@@ -47,9 +48,7 @@ def release(request, tmp_path_factory):
 
 @pytest.mark.suite("ci")
 @pytest.mark.parametrize("release", [NEWEST], indirect=True)
-@pytest.mark.parametrize(
-    ("service", "count"), [("bridge", 52), ("cowboy", 3), ("gateway", 13), ("tamq", 2)]
-)
+@pytest.mark.parametrize(("service", "count"), MIGRATIONS.items())
 def test_released_migrations_are_unchanged_and_come_first(release, service, count):
     def read_migrations(root):
         files = Path(root).glob(f"corral/{service}/sql/migrations/*.sql")

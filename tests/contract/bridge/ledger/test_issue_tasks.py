@@ -40,6 +40,7 @@ class Backlog:
         self.chat = chat
         self.scripts = {}
         self.on_forge = {}
+        self.is_searching = True  # else the query for those does not reach the agent
         self.sent = []
         self.passes = 0
         self._sources = itertools.count()
@@ -54,6 +55,8 @@ class Backlog:
         )
 
     def _search_forge(self, query):
+        if not self.is_searching:
+            return ports.NotSent("a2a_connect")
         numbers = {sent.context_id: sent.chat.issue.number for sent in self.sent}
         pulls = [self.on_forge.get(numbers.get(name), 0) for name in query.chat.conversations]
         results = [None if pull is None else Result(pull_number=pull) for pull in pulls]
@@ -195,7 +198,7 @@ async def test_a_lost_result_stays_unknown_if_the_agent_is_offline(chat, backlog
 
     monkeypatch.setattr(pull_checks, "TIMEOUT_S", 0.05)
     backlog.scripts = {1: FOREVER, 2: FOREVER}
-    backlog._search_forge = lambda _: ports.NotSent("a2a_connect")
+    backlog.is_searching = False
     chat.agent.get = lose_task
     await chat.start(**SETTINGS)
     await backlog.accept(1, 2)
