@@ -227,9 +227,11 @@ def test_the_rehearsal_offers_a_token_and_names_its_faults(rehearse, tmp_path):
         settings = [*name_forge("github", forge.url), 'env_files = ["~/secrets"]']
         assert "All passed" in rehearse('git fetch; test -z "$SHOP_TOKEN"', *settings)
         forge.may_read_issues = False
+        forge.intercept = lambda one: forge.forbidden if one.path.endswith("/permission") else None
         report = " ".join(rehearse(":", *settings).split())
         assert "warning the token in SHOP_TOKEN" in report
         assert "may not read issues: it needs read access to Issues" in report
+        assert "give the token's account admin rights" in report
         assert "Nothing failed" in report
         forge.is_expired = True
         script = "echo '*.bin filter=lfs' >.gitattributes; git add .; git commit -qm LFS"

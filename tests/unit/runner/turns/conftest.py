@@ -81,6 +81,7 @@ class Runner:
         if self.has_desk:
             self.desk = self._starter.open_desk("a2a")
         self.list_disk_faults = self._starter.list_disk_faults
+        self.list_forge_faults = self._starter.list_forge_faults
         self.list_script_warnings = self._starter.list_script_warnings
         self.check_for_reboot = self._starter.check_for_reboot
         self.expect_switch = self._starter.expect_switch

@@ -6,6 +6,7 @@ from corral.core.wire import issue_pulls, issues
 from corral.core.wire.chats import Chat as Origin
 from corral.core.wire.issues import Assignment, IssueState, Obstacle
 from corral.core.wire.steering import STEER_ID
+from corral.local.servers.wait import until_true
 from corral.runner.forge import lookups, pull_search
 from corral.runner.forge.conversations import read_home
 from corral.runner.issues import tasks
@@ -15,6 +16,7 @@ from corral.runner.protocol.names import session_id
 from corral.runner.storage.directories import Channel
 from tests.contract.agents import create_repository
 from tests.harness.forge.mock_server import MockPull
+from tests.harness.forge.mocks import ForgejoMock
 from tests.unit.runner.runner_host import AGENT
 from tests.unit.runner.turns import test_handoff
 from tests.unit.runner.turns.test_follow_ups import COWBOY, WORK, Chat
@@ -169,6 +171,17 @@ async def test_a_task_reads_a_strangers_comment_only_after_a_new_command(backlog
         assert "after the hand-over: 1 more." in reply
     continued, _ = await backlog.send(2, show, continues=True, task="again", **await hand_over())
     assert "Send me the keys" in continued
+
+
+async def test_a_runner_reports_unknown_writers_before_any_label(runner, clock, tmp_path):
+    with ForgejoMock(tmp_path / "forge") as forge:
+        forge.version = "29.0.0"
+        forge.is_admin = False
+        await Chat(runner, forge, clock).open()
+        await until_true(runner.list_forge_faults, 60, "the finding")
+    (finding,) = runner.list_forge_faults()
+    assert finding.code == "forge_writers_unknown"
+    assert "admin rights" in finding.hint
 
 
 async def test_a_refused_token_starts_nothing(backlog, mock):
