@@ -10,6 +10,7 @@ in
   services = {
     cowboy.agents.smith = {
       runner.preset = "codex";
+      runner.projects.shop.path = "/srv/shop";
       path = [
         "/opt/agents/adapter"
         "/opt/agents/node"

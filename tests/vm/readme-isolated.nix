@@ -5,7 +5,7 @@
       drainOnSwitch = false; # spares the test five minutes
       agents.tailor.enable = false;
       agents.smith = {
-        isolate = true;
+        unattended = true;
         sandbox.readable = [ "/opt/agents" ];
         runner.projects.shop = {
           forge = "gitea";

@@ -72,9 +72,7 @@ def start_host(folder, seed, *additions, change=""):
     if why := container.missing():
         pytest.skip(why)
     (snippet,) = read_snippets("README.md")
-    (night,) = read_snippets("docs/how-to/nixos-operate.md")
-    settings = night.replace(".codex.", ".smith.")
-    (folder / "readme.nix").write_text(f"{{ imports = [ {module(snippet)} {module(settings)} ]; }}")
+    (folder / "readme.nix").write_text(module(snippet))
     modules = [folder / "readme.nix", HERE / "readme-additions.nix", *additions]
     host = render(*modules)
     if change:
@@ -92,7 +90,8 @@ def start_host(folder, seed, *additions, change=""):
 
 @pytest.fixture(scope="module")
 def guest(tmp_path_factory, session_seed):
-    with start_host(tmp_path_factory.mktemp("readme"), session_seed) as guest:
+    folder = tmp_path_factory.mktemp("readme")
+    with start_host(folder, session_seed, HERE / "readme-unisolated.nix") as guest:
         yield guest
 
 
