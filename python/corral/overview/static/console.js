@@ -238,7 +238,7 @@ const TABLES = {
         : Object.values(b.limit).some((limit) => limit != null) ? mark("ok", "available") : mark("plain", "no limit"),
       Runs: usage("runs", (n) => n.toLocaleString()),
       "Run time": usage("run_time_s", formatDuration),
-      Cost: (b) => [usage("cost", (n) => n.toFixed(2))(b), b.is_guess && h("small", {}, "a guess")].flat(),
+      Cost: (b) => [usage("cost", (n) => n.toFixed(2))(b), b.is_guess && h("small", {}, "a guess")],
     },
   },
 };

@@ -48,15 +48,20 @@ def find_bypass(command: Sequence[str], variables: Mapping[str, str]) -> str:
     for candidate in candidates:
         if setting := candidate.name_cloud(variables):
             return f"with {setting}, its model calls bypass the key proxy"
+    try:
+        return _find_missing_key(command, variables)
+    except ConfigError as error:  # such as a bad URL, which must not stop the runner's start
+        return error.message
+
+
+def _find_missing_key(command: Sequence[str], variables: Mapping[str, str]) -> str:
+    vendor = find_command_vendor(command)
     endpoints = vendor.select_model_endpoints(apis.list_endpoints(command, variables), variables)
     if not endpoints:
         return "its model has no API key that the proxy holds, and a login bypasses the key proxy"
     for endpoint in endpoints:
         if not variables.get(endpoint.variable, "").strip():
-            try:
-                server = apis.locate_host(endpoint)
-            except ConfigError as error:
-                return error.message
+            server = apis.locate_host(endpoint)
             return f"the server {server} has no API key, so its calls bypass the key proxy"
     return ""
 

@@ -188,6 +188,10 @@ async def test_the_listings_know_tasks_by_their_issue(chat, runner):
     ]
     assert await runner.ask("!issues", room=other) == overview
     assert await runner.ask("!issues", room=ROOM) == issue_lists.NO_TASKS
+    await chat.ledger.execute("UPDATE bridge_task_costs SET is_guess = true")
+    guessed = await runner.ask("!issues")
+    assert "(cost: $3.00, a guess)" in guessed
+    assert guessed.endswith("Total cost: $7.00, a guess.")
 
     status = await runner.ask("!status")
     assert "`issue 1`" in status
