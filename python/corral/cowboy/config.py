@@ -11,11 +11,12 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
 from corral.core.flag import Flag
 from corral.core.system import sockets
 from corral.core.wire import attachments
+from corral.cowboy.cost_settings import ModelPrice, TaskCostMax
 from corral.cowboy.label_settings import IssueLabel, IssueOwner
 from corral.cowboy.strictjson import KeyPathError, Problem, RefusedError, parse, read_text
 from corral.runner.protocol.names import DEFAULT_PROJECT, NAME_PART, NAME_PATTERN, is_name
@@ -30,8 +31,6 @@ SOURCES_MAX = 64
 PAYLOAD_CEILING_BYTES = 8 * 1024 * 1024
 ENVIRONMENT_MAX = 128
 ARGUMENTS_MAX = 256
-CAP_MIN_USD = 0.001
-CAP_MAX_USD = 1_000_000
 ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux allows 128 KiB per string
 # TAMQ accepts 8 KiB; the rest is for the turn id and the reply instructions.
 WAKE_CONTENT_MAX_BYTES = 7 * 1024
@@ -146,52 +145,6 @@ class _Model(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
 
 
-class ModelPrice(_Model):
-    """A model's prices in USD: for a million tokens, or for a thousand searches or requests."""
-
-    input_mtok: float = Field(ge=0, le=1_000_000, description="Input that is not cached.")
-    output_mtok: float = Field(ge=0, le=1_000_000, description="Output, with reasoning.")
-    cache_read_mtok: float | None = Field(
-        default=None, ge=0, le=1_000_000, description="Cached input; null for `input_mtok`."
-    )
-    cache_write_mtok: float | None = Field(
-        default=None,
-        ge=0,
-        le=1_000_000,
-        description="Input that is written to the cache; null for `input_mtok`.",
-    )
-    cache_write_1h_mtok: float | None = Field(
-        default=None,
-        ge=0,
-        le=1_000_000,
-        description="Input that is written to the cache for an hour; null for twice `input_mtok`.",
-    )
-    web_searches_kcount: float | None = Field(
-        default=None, ge=0, le=1_000_000, description="The fee for a thousand web searches."
-    )
-    requests_kcount: float | None = Field(
-        default=None, ge=0, le=1_000_000, description="The fee for a thousand requests."
-    )
-
-
-def _check_cap(value: object) -> object:
-    """Give one error instead of one for each alternative, and never take 0 for `false`."""
-    if value is None or value is False:
-        return value
-    if isinstance(value, int | float) and value is not True and CAP_MIN_USD <= value <= CAP_MAX_USD:
-        return value
-    raise ValueError(f"takes {CAP_MIN_USD} to {CAP_MAX_USD}, or false for no cap")
-
-
-_TaskCostMax = Annotated[
-    Annotated[float, Field(ge=CAP_MIN_USD, le=CAP_MAX_USD)] | Literal[False] | None,
-    Field(
-        description="A task is stopped at this estimated cost, in USD. Needs `isolate` and an API "
-        "key. Unset: 25 where it has both. `false`: no cap.",
-    ),
-    BeforeValidator(_check_cap),
-    Flag("--task-cost-max", "stop a task at this cost", metavar="USD", negatable=True),
-]
 _Prices = Annotated[
     dict[Text, ModelPrice],
     Field(max_length=256, description="Prices that replace the list prices, by model name."),
@@ -220,7 +173,7 @@ class ExecRunner(_Model):
     redact_secrets: bool = Field(
         default=False, description="Replace the program's credentials in its reply and files."
     )
-    task_cost_max: _TaskCostMax = None
+    task_cost_max: TaskCostMax = None
     prices: _Prices = Field(default_factory=dict)
     transcriber: _Transcriber = None
     transcriber_variables: _TranscriberVariables = ()
@@ -449,7 +402,7 @@ class AcpRunner(_Model):
         description="Whether the agent may keep notes for its other conversations; null leaves "
         "that to the agent.",
     )
-    task_cost_max: _TaskCostMax = None
+    task_cost_max: TaskCostMax = None
     prices: _Prices = Field(default_factory=dict)
     transcriber: _Transcriber = None
     transcriber_variables: _TranscriberVariables = ()

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from corral.cowboy.config import ModelPrice
+from corral.cowboy.cost_settings import ModelPrice
 from corral.runner.network.counting.files import Entry, encode_entry, parse_entries
 from corral.runner.network.counting.usage import Usage
 from corral.runner.spending import prices

@@ -18,7 +18,7 @@ DEFAULT_ENVIRONMENT: Mapping[bytes, bytes] = {
 }
 TOKEN_VARIABLE = b"CORRAL_RUN_TOKEN"
 
-PriceTable = Mapping[str, Mapping[str, float | None]]  # each model's `config.ModelPrice`
+PriceTable = Mapping[str, Mapping[str, float | None]]  # each model's `cost_settings.ModelPrice`
 
 
 class MetadataError(ValueError):
