@@ -11,7 +11,7 @@ from corral.core.diagnosis.findings import Finding
 from corral.core.errors import CorralError
 from corral.core.http import proxies
 from corral.local import hints
-from corral.local.config import forges, key_copies
+from corral.local.config import forges, key_copies, project_hosts
 from corral.local.stack.findings import Report, brief, warn
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
@@ -49,14 +49,16 @@ def add_network(
 def _list_git_servers(
     name: str, agent: OwnAgent, sandboxes: Sequence[Sandbox], report: Report
 ) -> list[Host]:
+    """Return the servers of the projects without a token. A token's proxy opens no host."""
     variables = Sandbox(agent.plan_sandbox()).adapt_for_outside(os.environ)
     listed = parse_entries(agent.allowed_hosts)
     trusted = []
     for project, settings in agent.runner.get("projects", {}).items():
+        if project in agent.forges:
+            continue
         path = Path(settings["path"])
         with contextlib.suppress(CorralError, OSError):  # the project's own check reports it
-            proxied = agent.forges[project].remotes if project in agent.forges else ()
-            servers = git_servers.list_servers(path, variables, proxied)
+            servers = git_servers.list_servers(path, variables)
             if not git_servers.is_changeable(path, variables, sandboxes):
                 trusted += servers
             elif missing := [str(server) for server in servers if server not in listed]:
@@ -84,9 +86,7 @@ def explain_limits(name: str, agent: OwnAgent, directory: Path) -> Iterator[Find
     for vendor in VENDORS:
         if vendor.keyword in plan.vendors:
             lines += vendor.describe_proxy_losses(variables)
-    for forge in agent.forges.values():
-        place = f"{forge.url}/{forge.repository}"
-        lines.append(f"{forge.variable} stays outside, and goes only to {place}.")
+    lines += project_hosts.describe_tokens(agent, reach)
     closed = [host for host in parse_entries(plan.network.hosts) if host.is_listed(reach.closed)]
     lines += [f"{host} stays closed, because it would accept any other key." for host in closed]
     lines += _describe_relays(reach)
@@ -95,6 +95,7 @@ def explain_limits(name: str, agent: OwnAgent, directory: Path) -> Iterator[Find
         for project, forge in agent.forges.items()
         if forge.followed
     ]
+    warnings += project_hosts.describe_openings(agent, reach)
     warnings += _describe_follow_ups(agent)
     known = (*reach.allowed, *reach.closed)
     if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):

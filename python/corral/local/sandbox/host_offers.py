@@ -11,6 +11,7 @@ from corral.local import terminal
 from corral.local.config.write import add_allowed_hosts
 from corral.local.servers.redis import write_private
 from corral.local.starting.reporting import print_finding
+from corral.runner.forge.remotes import leads_to_forge
 from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.network.policy import is_private, resolve_host
@@ -29,7 +30,7 @@ def offer_hosts(plan: SandboxPlan, network: NetworkPlan, refused: Sequence[Host]
         if objection := find_objection(host, network):
             _note(f"refused {host}, which {objection}")
         else:
-            _note(f"refused {host}")
+            _note(f"refused {host}{_describe_risk(host, plan)}")
             offered.append(str(host))
     if len(refused) > OFFERS_MAX:
         _note(f"refused {len(refused) - OFFERS_MAX} more hosts")
@@ -54,6 +55,13 @@ def offer_hosts(plan: SandboxPlan, network: NetworkPlan, refused: Sequence[Host]
         _save_hosts(plan.home.with_suffix(".json"), chosen)
         _note("your next command can reach them; the agent can after its restart")
     return bool(chosen) and not is_interrupted
+
+
+def _describe_risk(host: Host, plan: SandboxPlan) -> str:
+    for project, forge in (plan.forges or {}).items():
+        if leads_to_forge(host, forge.url):
+            return f", where the agent could copy {project} to any account"
+    return ""
 
 
 def find_objection(host: Host, network: NetworkPlan) -> str:

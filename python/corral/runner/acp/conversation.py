@@ -142,7 +142,7 @@ class Conversation:
             from corral.runner.acp import host_access
 
             hosts = host_access.HostAccess(
-                launcher.network, self._plan, self.workplace.channel, self.questions, self.secrets
+                launcher.network, self._plan, self.workplace, self.questions, self.secrets
             )
             self.session.own_servers.append(hosts.describe_server())
             self.late.complete_message = hosts.name_refusals

@@ -19,6 +19,7 @@ from corral.runner.acp.questions.approvals import YES_OR_NO, Permission
 from corral.runner.acp.questions.open_questions import Questions
 from corral.runner.acp.tools.host_server import HOSTS_MAX, REASON_MAX_CHARS
 from corral.runner.acp.tools.request_file import RequestFile
+from corral.runner.acp.workplace import Workplace
 from corral.runner.network import apis, refusals
 from corral.runner.network.hosts import Host, parse_hosts
 from corral.runner.network.plan import NetworkPlan
@@ -26,7 +27,6 @@ from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.redaction import Secrets
 from corral.runner.storage import records
-from corral.runner.storage.directories import Channel
 from corral.runner.vendors.default import HOST_SERVER, CommandFacts
 
 UNASKED_MAX: Final = 2  # answers to one request that needed no person; each starts a turn
@@ -39,16 +39,17 @@ class HostAccess:
         self,
         network: NetworkPlan,
         plan: AcpPlan,
-        channel: Channel,
+        workplace: Workplace,
         questions: Questions,
         secrets: Secrets,
     ) -> None:
         self._network = network
         self._plan = plan
-        self._channel = channel
+        self._workplace = workplace
+        self._channel = workplace.channel
         self._questions = questions
         self._secrets = secrets
-        self._requests = RequestFile(channel.directory / ".corral.hosts")
+        self._requests = RequestFile(self._channel.directory / ".corral.hosts")
         self._asked: set[Host] = set()  # during this request, and not granted
         self._refused: list[Host] = []  # taken from the proxy's list, and not yet named
         self._unasked_count = 0
@@ -89,7 +90,8 @@ class HostAccess:
         if not (wanted and self._may_ask):
             return ""
         wanted = wanted[:HOSTS_MAX]
-        reach = apis.find_reach(self._network, self._plan.command, self._plan.environment)
+        network = self._workplace.narrow_network(self._network)
+        reach = apis.find_reach(network, self._plan.command, self._plan.environment)
         granted = self._read_granted()
         missing = [host for host in wanted if not (reach.is_open(host) or host in granted)]
         new = [host for host in missing if reach.can_grant(host) and host not in self._asked]

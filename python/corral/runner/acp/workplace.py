@@ -380,9 +380,13 @@ class Workplace:
         if self.workspace is not None:
             self.workspace.root = self.root
 
+    def narrow_network(self, network: NetworkPlan) -> NetworkPlan:
+        """Return what the agent's network leaves to the conversation, in its current project."""
+        return network.narrow_for_token() if self.location.project in self._plan.forges else network
+
     def _describe_hosts(self, network: NetworkPlan) -> str:
         granted = as_list(self.channel.read_record(records.HOSTS).get("hosts"))
-        hosts = list(dict.fromkeys([*network.hosts, *map(str, granted)]))
+        hosts = list(dict.fromkeys([*self.narrow_network(network).hosts, *map(str, granted)]))
         if not hosts:
             return "no host of your choice"
         more = " and some more" if len(hosts) > HOSTS_TOLD_MAX else ""

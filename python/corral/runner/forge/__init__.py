@@ -13,7 +13,8 @@ Setup:
 
 In the proxy, which starts at `proxy_main`:
 
-    git_proxy           serves `git fetch` and `git push`
+    git_proxy           serves `git fetch` and `git push`, and `lfs_proxy` serves `git lfs pull`
+    git_server          sends their requests to the server, with the token
     pushes              parses a push, and decides whether it is allowed
     ancestry            proves from a push's own data that it only adds commits
     rewrites            refuses any other push that would lose somebody else's change, which

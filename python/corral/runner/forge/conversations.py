@@ -21,7 +21,7 @@ SHARED_HOME: Final = "shared"
 _NOTE: Final = (
     "Note from the chat system: `git fetch` and `git push` work in your clone without a login. "
     "You can push the branch {branch}, and branches whose names begin with {branch}-. "
-    "Tags, push options and Git LFS are refused. For a pull request, push and then run "
+    "Tags, push options and Git LFS uploads are refused. For a pull request, push and then run "
     "`cowboy pr open --title TEXT [--body TEXT] [--draft] [--base BRANCH]`; gh and glab have no "
     "login. `cowboy pr wait` waits for its checks, and `cowboy pr show` prints them and review "
     "comments. `cowboy issue show N` and `cowboy pr show N` read any issue or pull request of this "
@@ -52,7 +52,7 @@ _IS_OPEN: Final = (
     "Note from the chat system: pull request {number} is open for the branch {branch}. A push "
     "there adds to it, and `cowboy pr open` there replaces its title and description. If this "
     "request is an unrelated task, first start another branch from the base: "
-    "`git fetch --all && git switch --no-track -c {own}-NAME BASE`, where BASE is {base}."
+    "`git fetch {remote} && git switch --no-track -c {own}-NAME BASE`, where BASE is {base}."
 )
 _HAS_OTHERS_PUSH: Final = (
     "Note from the chat system: somebody else has pushed to the branch {branch}, which is now at "
@@ -157,9 +157,15 @@ def _describe_branch(route: ForgeRoute, branch: str, status: Status) -> list[str
     name = format_branch(branch)
     notes = []
     if status.pull and status.is_open and "issue" not in route:  # a task has no unrelated requests
-        base = format_branch(_locate_base(route, route["base"] or status.pull.base))
-        own = route["branch"]
-        notes.append(_IS_OPEN.format(number=status.pull.number, branch=name, own=own, base=base))
+        remote, base = _locate_base(route, route["base"] or status.pull.base)
+        note = _IS_OPEN.format(
+            number=status.pull.number,
+            branch=name,
+            own=route["branch"],
+            remote=remote,  # with --all, a remote on a closed host would fail the command
+            base=format_branch(f"{remote}/{base}"),
+        )
+        notes.append(note)
     has_ended = status.pull is not None and not status.is_open
     has_others_commit = bool(status.commit) and status.is_ours is False
     if has_others_commit and not has_ended:
@@ -179,10 +185,10 @@ def _is_moved_back(route: ForgeRoute, branch: str, head: str) -> bool:
     return head in pushed[: pushed.index(accepted[-1])]
 
 
-def _locate_base(route: ForgeRoute, base: str) -> str:
-    """Return the base branch as the clone names it, such as `origin/main` or `upstream/main`."""
+def _locate_base(route: ForgeRoute, base: str) -> tuple[str, str]:
+    """Return the clone's remote that has the base, such as `upstream`, and the branch there."""
     upstream = find_upstream(route, base)
-    return f"{upstream.remote}/{upstream.branch}" if upstream else f"origin/{base}"
+    return (upstream.remote, upstream.branch) if upstream else ("origin", base)
 
 
 def read_home(channel: Channel) -> str:

@@ -1,7 +1,7 @@
 """Derive a project's forge and repository from its settings and its remote. No I/O."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -80,6 +80,23 @@ def describe_fork(repository: str, upstream: Upstream) -> str:
         f"the base follows {upstream.remote}/{upstream.branch} in {upstream.repository}, and the "
         f"token is for the fork {repository}, so you must open each pull request by hand"
     )
+
+
+def describe_reads(repository: str, upstreams: Iterable[str]) -> str:
+    """Return what git reads through a token's proxy, for the start and the rehearsal."""
+    names = [repository, *(f"the upstream {upstream}" for upstream in upstreams)]
+    return f"Git reads {', '.join(names)} and Git LFS files through the token's proxy"
+
+
+def leads_to_forge(entry: Host, url: str) -> bool:
+    """Whether an allowed host reaches the forge with this web address, by git or by its API."""
+    forge = parse_url(url)
+    if forge is None:
+        return False
+    if not forge.is_domain:  # such a machine's other ports are usually other servers
+        return forge.is_listed([entry])
+    hosts = (forge, Host(f"api.{forge.name}", forge.port))
+    return any(name_web_host(entry) == host.name or host.is_covered([entry]) for host in hosts)
 
 
 def is_web_root(url: str) -> bool:

@@ -39,6 +39,11 @@ def owns_branch(stems: Collection[str], name: str) -> bool:
     return is_branch_name(name) and find_stem(name) in filter(None, stems)
 
 
+def can_read(route: ForgeRoute, repository: str) -> bool:
+    """Whether the proxy reads this repository: the project's own, or an upstream of it."""
+    return repository == route["repository"] or repository in route.get("upstream_urls", {})
+
+
 def is_unattended(route: ForgeRoute) -> bool:
     """Whether the forge has started this conversation: for follow-up turns, or by a label.
 

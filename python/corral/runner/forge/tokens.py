@@ -35,20 +35,27 @@ def build_routes(
     These routes have no branch, so they can only fetch. `conversations.build_route` adds one.
     """
     return {
-        project: ForgeRoute(
-            kind=forge.kind,
-            url=forge.url,
-            repository=forge.repository,
-            token=read_token(forge, variables),
-            variable=forge.variable,
-            branch="",
-            base=forge.base,
-            journal="",
-            secrets=[],
-            remotes=list(forge.remotes),
-            upstreams=dict(forge.upstreams or {}),
-            is_base_derived=not forge.base,
-        )
+        project: _build_route(forge, variables)
         for project, forge in forges.items()
         if not forge.problem
     }
+
+
+def _build_route(forge: ForgePlan, variables: Mapping[str, str]) -> ForgeRoute:
+    route = ForgeRoute(
+        kind=forge.kind,
+        url=forge.url,
+        repository=forge.repository,
+        token=read_token(forge, variables),
+        variable=forge.variable,
+        branch="",
+        base=forge.base,
+        journal="",
+        secrets=[],
+        remotes=list(forge.remotes),
+        upstreams=dict(forge.upstreams or {}),
+        is_base_derived=not forge.base,
+    )
+    if forge.upstream_urls:
+        route["upstream_urls"] = forge.upstream_urls
+    return route

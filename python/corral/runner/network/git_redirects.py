@@ -15,10 +15,12 @@ def direct_git(route: ForgeRoute, variables: Mapping[str, str]) -> dict[str, str
     Codex can hide variables with KEY in their names from commands, such as GIT_CONFIG_KEY_0.
     """
     settings = ["push.autoSetupRemote=true"]
-    for remote in route.get("remotes", ()):
-        suffix = ".git" if remote.endswith(".git") else ""
-        section = f"url.{LOCAL_URL}/git/{route['repository']}{suffix}"
-        settings += [f"{section}.insteadOf={remote}", f"{section}.pushInsteadOf={remote}"]
+    served = {route["repository"]: route.get("remotes", []), **route.get("upstream_urls", {})}
+    for repository, urls in served.items():
+        for url in urls:
+            suffix = ".git" if url.endswith(".git") else ""
+            section = f"url.{LOCAL_URL}/git/{repository}{suffix}"
+            settings += [f"{section}.insteadOf={url}", f"{section}.pushInsteadOf={url}"]
     words = ["'" + setting.replace("'", r"'\''") + "'" for setting in settings]
     words.append(variables.get("GIT_CONFIG_PARAMETERS", ""))
     return {URL_VARIABLE: LOCAL_URL, "GIT_CONFIG_PARAMETERS": " ".join(words).strip()}

@@ -38,7 +38,8 @@ def isolate_command(
     egress: Egress | None,
 ) -> tuple[list[str], dict[str, str]]:
     """`prefix` starts bubblewrap. Raises `ConfigError`."""
-    reach = apis.find_reach(plan, command, variables, logs_in=bool(egress and egress.logs_in))
+    own = plan.narrow_for_token() if egress and egress.forge else plan
+    reach = apis.find_reach(own, command, variables, logs_in=bool(egress and egress.logs_in))
     inside = {
         name: value
         for name, value in placeholders.hide_keys(reach.keyed, variables).items()

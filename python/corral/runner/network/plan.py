@@ -1,8 +1,8 @@
 """What the operator lets an isolated agent reach, and what one of its processes gets of that."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import ClassVar, Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple, Self
 
 from corral.runner.network.spec import MeterSpec
 from corral.runner.protocol.forge_route import ForgeRoute, Upstream
@@ -27,6 +27,13 @@ class NetworkPlan:
     uses_login: bool = True  # only the owner's home has it
     proxy_only: tuple[str, ...] = ()  # those of `hosts` that get no address inside
     askable: tuple[str, ...] | None = None  # if set, a chat can grant only these
+    # If some project has a token: those of `hosts` that only other projects' remotes open.
+    of_remotes: tuple[str, ...] | None = None
+
+    def narrow_for_token(self) -> Self:
+        """Return the network of a process that works in a project with a token."""
+        hosts = tuple(host for host in self.hosts if host not in (self.of_remotes or ()))
+        return replace(self, hosts=hosts)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,6 +49,7 @@ class ForgePlan:
     remotes: tuple[str, ...] = ()
     upstreams: dict[str, Upstream] | None = None
     followed: Upstream | None = None  # the one of them where the next clone should start
+    upstream_urls: dict[str, list[str]] | None = None
 
 
 class Egress(NamedTuple):

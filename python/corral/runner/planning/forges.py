@@ -4,12 +4,15 @@ import contextlib
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from corral.core.errors import ConfigError, CorralError
 from corral.runner.forge.remotes import name_web_host, plan_forge
+from corral.runner.network.hosts import HTTPS_PORT, Host, parse_url
 from corral.runner.network.plan import ForgePlan
 from corral.runner.planning.git_servers import ask_git, find_server, is_changeable, parse_server
 from corral.runner.planning.upstreams import Upstreams
@@ -40,10 +43,26 @@ def add_forges(
     return replace(plan, forges=forges or None)
 
 
+def list_unserved(
+    repository: Path, forge: ForgePlan, variables: Mapping[str, str]
+) -> list[tuple[str, Host]]:
+    """Return the name and the server of each remote that the token's proxy does not serve."""
+    ask = partial(ask_git, variables, str(repository))
+    settings = git_settings.parse_settings(ask(*git_settings.LIST_SETTINGS))
+    served = {*forge.remotes, *chain(*(forge.upstream_urls or {}).values())}
+    unserved = []
+    for name, entries in git_settings.list_remotes(settings, repository).items():
+        for url in _select_urls(entries):
+            server = find_server(ask("ls-remote", "--get-url", "--", url).strip(), variables)
+            if server and url not in served:
+                unserved.append((name, server))
+    return list(dict.fromkeys(unserved))
+
+
 def _read_forge(
     project_name: str, project: Mapping[str, Any], variables: Mapping[str, str]
 ) -> ForgePlan:
-    """Read the remote to which a clone pushes."""
+    """Read the remote to which a clone pushes, and its upstreams."""
 
     def ask(*arguments: str) -> str:
         return ask_git(variables, project["path"], *arguments).strip()
@@ -58,13 +77,25 @@ def _read_forge(
     name = git_settings.choose_push_remote(settings, remotes)
     push_url = ask("remote", "get-url", "--push", "--", name)
     forge = locate(push_url)
-    # An older clone may have another form of the URL than the original has now.
-    urls = [f"{forge.url}/{forge.repository}.git"]
-    urls.append(f"git@{urlsplit(forge.url).hostname}:{forge.repository}.git")
-    for _, url in remotes.get(name, ()):
-        with contextlib.suppress(ConfigError):
-            if locate(ask("ls-remote", "--get-url", "--", url)).repository == forge.repository:
-                urls.append(url)
+    own_urls = (push_url, forge.url)
+
+    def list_urls(repository: str) -> list[str]:
+        """Return the URLs by which a clone may know one of the server's repositories."""
+        # An older clone may have another form of the URL than the original has now.
+        urls = [f"{forge.url}/{repository}.git"]
+        urls.append(f"git@{urlsplit(forge.url).hostname}:{repository}.git")
+        for remote, entries in remotes.items():
+            for url in _select_urls(entries):
+                resolved = ask("ls-remote", "--get-url", "--", url)
+                with contextlib.suppress(ConfigError):
+                    if locate(resolved).repository.lower() != repository.lower():
+                        continue
+                    is_own = remote == name and repository == forge.repository
+                    if is_own or _is_served(resolved, own_urls, variables):
+                        urls.append(url)
+        return list(dict.fromkeys(urls))
+
+    urls = list_urls(forge.repository)
     urls += filter(parse_server, [push_url])  # over HTTP, it may have a password
     base = project.get("base_branch", "")
     remote, _, branch = base.partition("/")
@@ -78,12 +109,34 @@ def _read_forge(
         with contextlib.suppress(ConfigError):
             repository = locate(url).repository
             is_other = repository.lower() != forge.repository.lower()
-            if is_other and _share_server(url, (push_url, forge.url), variables):
+            if is_other and _share_server(url, own_urls, variables):
                 others[remote] = repository
     if not others:
         return forge
     upstreams = Upstreams(ask, {key: value for key, value, _ in settings}, others)
-    return _add_upstreams(forge, upstreams, project.get("base_branch", ""), name)
+    forge = _add_upstreams(forge, upstreams, project.get("base_branch", ""), name)
+
+    # Any further remote may be a private copy, which the token could open to all who use the agent.
+    followed = [upstream.remote for upstream in (forge.upstreams or {}).values()]
+    upstream_urls = {}
+    for remote, repository in others.items():
+        is_upstream = remote in (name, "origin", "upstream", *followed)
+        if is_upstream and _is_served(ask("remote", "get-url", "--", remote), own_urls, variables):
+            upstream_urls[repository] = list_urls(repository)
+    return replace(forge, upstream_urls=upstream_urls or None)
+
+
+def _select_urls(entries: Sequence[tuple[str, str]]) -> list[str]:
+    """Return the URLs among a remote's settings."""
+    return [value for key, value in entries if key in ("url", "pushurl")]
+
+
+def _is_served(url: str, own_urls: Sequence[str], variables: Mapping[str, str]) -> bool:
+    """Whether the token's server has this remote. An unusual web port may be another server's."""
+    web = parse_url(url)
+    if web and web.port not in (80, HTTPS_PORT):
+        return web in map(parse_url, own_urls)
+    return _share_server(url, own_urls, variables)
 
 
 def _share_server(url: str, others: Sequence[str], variables: Mapping[str, str]) -> bool:

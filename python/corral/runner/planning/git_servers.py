@@ -27,14 +27,10 @@ class Server(NamedTuple):
     port: str
 
 
-def list_servers(
-    repository: Path, variables: Mapping[str, str], proxied: Sequence[str] = ()
-) -> list[Host]:
-    """Leave out the SSH servers of `proxied` URLs, where a key would get around the filter."""
+def list_servers(repository: Path, variables: Mapping[str, str]) -> list[Host]:
     urls = dict.fromkeys(ask_git(variables, str(repository), "remote", "-v").split())
-    servers = {url: find_server(url, variables) for url in urls}
-    closed = [servers.get(url) for url in proxied if parse_server(url)]
-    return [server for server in dict.fromkeys(servers.values()) if server and server not in closed]
+    servers = dict.fromkeys(find_server(url, variables) for url in urls)
+    return [server for server in servers if server]
 
 
 def find_server(url: str, variables: Mapping[str, str]) -> Host | None:

@@ -24,10 +24,15 @@ def close_network(
     inherited: Mapping[str, str],
     git_servers: Sequence[Host] = (),
 ) -> SandboxPlan:
-    """Add the operator's `given` network, with what follows from the runners and their keys."""
+    """Add the operator's `given` network, with what follows from the runners and their keys.
+
+    `git_servers` are those of the projects without a token.
+    """
     listed = parse_entries(given.hosts)
     remote = [parse_url(server.get("url") or "") for server in list_servers(runners)]
-    hosts = [*listed, *filter(None, remote), *git_servers]
+    for_all = [*listed, *filter(None, remote)]
+    hosts = [*for_all, *git_servers]
+    of_remotes = tuple(str(host) for host in dict.fromkeys(git_servers) if host not in for_all)
     # git and MCP clients use the proxy, and a relay may take the port from the agent's servers.
     derived = [host for host in hosts if host not in listed and not host.is_localhost]
     proxy_only = [host for host in derived if host.port >= UNPRIVILEGED_PORT_MIN]
@@ -46,6 +51,7 @@ def close_network(
         closed=tuple(map(str, dict.fromkeys(closed))),
         provider=next(filter(None, providers), ""),
         proxy_only=tuple(map(str, proxy_only)),
+        of_remotes=of_remotes if of_remotes and plan.forges else None,
     )
     # The proxy trusts these authorities, and so must the tools behind a proxy that inspects TLS.
     bundles = [path for path in authorities if os.path.isfile(path)]  # noqa: PTH113  never raises

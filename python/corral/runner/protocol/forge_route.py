@@ -42,6 +42,7 @@ class ForgeRoute(TypedDict):
     secrets: list[str]  # to keep out of a pull request's text
     remotes: NotRequired[list[str]]  # the URLs by which a clone may know the repository
     upstreams: NotRequired[dict[str, Upstream]]  # by `base`; read it with `find_upstream`
+    upstream_urls: NotRequired[dict[str, list[str]]]  # like `remotes`, for each upstream repository
     is_base_derived: NotRequired[bool]  # the project names no base
 
 

@@ -164,7 +164,7 @@ async def find_ports(stage: Stage, output: str) -> list[Need]:
     network = stage.setup.sandbox.network
     if network is None:
         return []
-    entries = parse_entries((*network.hosts, *network.closed))
+    entries = parse_entries((*stage.workplace.narrow_network(network).hosts, *network.closed))
     ports = {port for port, _ in procfs.list_listeners()}
     for forge in stage.setup.plan.forges.values():  # an open port would get around its filter
         ports -= _read_ports(" ".join([forge["url"], *forge.get("remotes", ())]))

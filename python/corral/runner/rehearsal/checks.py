@@ -4,6 +4,7 @@ import shlex
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
+from corral.runner.forge.remotes import leads_to_forge
 from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.rehearsal import git_checks
 from corral.runner.rehearsal.causes import find_causes
@@ -68,6 +69,7 @@ CHECKS: Final[Sequence[Check]] = (
     git_checks.check_signing,
     git_checks.check_token,
     git_checks.check_fork,
+    git_checks.check_remotes,
     git_checks.check_push,
     git_checks.check_lfs,
     git_checks.check_submodules,
@@ -98,4 +100,8 @@ def _explain_refusal(setup: Setup, host: Host) -> Need:
     network = setup.sandbox.network
     if network and host.is_listed(parse_entries(network.closed)):
         return Need(f"The proxy refused {host}, which stays closed while the key is hidden.")
-    return Need(f"The proxy refused {host}.", Remedy.HOST, str(host))
+    text = f"The proxy refused {host}."
+    route = setup.plan.forges.get(setup.project)
+    if route and leads_to_forge(host, route["url"]):
+        text += " If you allow it, the agent can copy the project to any account there."
+    return Need(text, Remedy.HOST, str(host))

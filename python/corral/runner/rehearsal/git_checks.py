@@ -3,13 +3,15 @@
 import os
 import re
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 from corral.runner.forge import writer_access
-from corral.runner.forge.remotes import FORK_HINT, describe_fork
+from corral.runner.forge.remotes import FORK_HINT, describe_fork, describe_reads, leads_to_forge
 from corral.runner.network.git_redirects import LOCAL_URL
+from corral.runner.network.hosts import parse_entries, parse_url
 from corral.runner.projects.git import CommandError
 from corral.runner.projects.manifests import read_manifest
 from corral.runner.protocol.forge_route import find_upstream
@@ -55,7 +57,14 @@ while read -r key; do
   git ls-remote -- "$(git config "$key")" HEAD </dev/null >/dev/null && continue
   printf '%s\n' "${section#submodule.}"
 done"""
-_HAS_LFS_URL: Final = "git config lfs.url || git config -f .lfsconfig lfs.url"
+# A setting such as lfs.url may name a server of its own.
+_LFS_IS_PROXIED: Final = f"git lfs env | grep -q '^Endpoint[^=]*={LOCAL_URL}/'"
+# Prints the remotes that cannot be listed, of the first 20. `check_push` tries the token's own.
+_TRY_REMOTES: Final = """export GIT_TERMINAL_PROMPT=0
+git remote | head -n 20 | while read -r remote; do
+  case $(git remote get-url -- "$remote") in "$1" | "$1.git" | /* | file:*) continue ;; esac
+  git ls-remote -- "$remote" HEAD </dev/null >/dev/null || printf '%s\\n' "$remote"
+done"""
 _IS_WRITABLE: Final = '[ -w "$1/refs" ] || [ -w "$1.git/refs" ] || [ -w "$1/.git/refs" ]'
 _NO_LOGIN: Final = re.compile(
     r"could not read (Username|Password)|Authentication failed|error: 40[13]"
@@ -139,6 +148,31 @@ async def check_token(stage: Stage) -> Result | None:
     return Result(name, True, needs, is_warning=bool(needs))
 
 
+async def check_remotes(stage: Stage) -> Result | None:
+    """Say what a project with a token reaches of its server, and try its other remotes."""
+    route = stage.setup.plan.forges.get(stage.setup.project)
+    network = stage.setup.sandbox.network
+    if route is None or network is None:
+        return None
+    text = f"{describe_reads(route['repository'], route.get('upstream_urls', ()))}."
+    allowed = parse_entries(network.narrow_for_token().hosts)
+    if hosts := [str(host) for host in allowed if leads_to_forge(host, route["url"])]:
+        text += f" It also reaches {', '.join(hosts)} directly, and so any account there."
+    else:
+        server = parse_url(route["url"])
+        text += f" Anything else on {server} needs an allowed host, or a yes in the chat."
+    needs = [Need(text)]
+    own = f"{LOCAL_URL}/git/{route['repository']}"
+    names = (await stage.shell.ask(_TRY_REMOTES, own)).splitlines()
+    if names:
+        text = (
+            f"The agent cannot fetch from {_join_names(names)}. An upstream must be public, or "
+            "readable with the token. Any other remote needs its host allowed."
+        )
+        needs.append(Need(text))
+    return Result("remotes", True, needs, is_warning=bool(names))
+
+
 async def check_push(stage: Stage) -> Result:
     """Try the server first and then the hooks, to tell their faults apart."""
     name = "push (a dry run)"
@@ -201,10 +235,12 @@ async def check_submodules(stage: Stage) -> Result | None:
     names = (await stage.shell.ask(_TRY_SUBMODULES)).splitlines()
     if not names:
         return Result("submodules", True)
-    listing = ", ".join(names[:NAMES_MAX]) + (" and others" if len(names) > NAMES_MAX else "")
-    text = f"The agent cannot fetch {listing}."
+    text = f"The agent cannot fetch {_join_names(names)}."
     if stage.setup.project in stage.setup.plan.forges:
-        text += " The project's token serves no other repository, even if it may read that."
+        text += (
+            " The project's token serves no submodule and opens no host, so even a public one needs"
+            " an allowed host, or a yes in the chat."
+        )
     text += (
         " If tasks need a private submodule, give the agent a read-only login of its own for that"
         " repository, such as a deploy key, and allow its host."
@@ -212,20 +248,27 @@ async def check_submodules(stage: Stage) -> Result | None:
     return Result("submodules", True, [Need(text)], is_warning=True)
 
 
+def _join_names(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMES_MAX]) + (" and others" if len(names) > NAMES_MAX else "")
+
+
 async def check_lfs(stage: Stage) -> Result | None:
     """The clone has the original's large files, so only a download shows which hosts serve them."""
     name = "Git LFS"
     if not await stage.shell.test("git grep -q '^[^#].*filter=lfs' -- '*.gitattributes'"):
         return None
-    if stage.setup.project in stage.setup.plan.forges and not await stage.shell.test(_HAS_LFS_URL):
-        text = (
-            "With a project's token, Git LFS is refused: the agent can neither download nor push "
-            "large files. If it must, use a deploy key instead of token_env."
-        )
-        return Result(name, False, [Need(text)])
     if not await stage.shell.test("git lfs version"):
         return Result(name, False, explain_missing(stage, "git-lfs"))
     status, output = await stage.shell.run(_DOWNLOAD)
+    if stage.setup.project in stage.setup.plan.forges and await stage.shell.test(_LFS_IS_PROXIED):
+        if status:
+            text = "A download through the token's proxy failed. Its message is above."
+            return Result(name, False, [Need(text)])
+        text = (
+            "With a project's token, the agent can download large files, but cannot push new ones. "
+            "If it must, use a deploy key instead of token_env."
+        )
+        return Result(name, True, [Need(text)], is_warning=True)
     if status:
         text = "A download failed. Git LFS needs the push's login, and its own host, also over SSH."
         return Result(name, False, [Need(text), *await find_ports(stage, output)])

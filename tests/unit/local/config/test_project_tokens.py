@@ -1,5 +1,6 @@
 """A project's token in a local deployment: its settings, the start and the rehearsal."""
 
+import shutil
 import socket
 
 import pytest
@@ -17,6 +18,7 @@ from corral.runner.network.hosts import Host, parse_url
 from corral.runner.prerequisites import find_forks
 from corral.runner.protocol.forge_route import find_upstream
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from tests.harness import conda
 from tests.harness.agents.lab import write
 from tests.harness.forge.gitea import run_gitea
 from tests.harness.forge.mocks import GitHubMock
@@ -184,13 +186,53 @@ def test_the_start_keeps_ssh_closed_and_names_other_ways(configure, shop, tmp_pa
     configuration = configure(f"{FLAGS} --sandbox-readable=~/shop {AGENT}")
     report_checks(configuration)
     told = " ".join(capsys.readouterr().err.split())
-    assert "Allowed hosts: mirror.test:22." in told
+    assert "Allowed hosts: none." in told
+    assert "Its remote mirror is closed. To open it: --add --allow-host mirror.test:22" in told
     assert "SHOP_TOKEN stays outside, and goes only to https://github.com/acme/shop." in told
     assert f".ssh/id_ed25519; a copy of SHOP_TOKEN in {shop}/.env" in told
     assert "the agent other can read the token of shop" in told
     assert TOKEN not in told + configuration.text
-    agent = configure(f"{FLAGS} --project=plain=~/shop {AGENT}").description.agents["scout"]
-    assert "github.com:22" in agent.sandbox_plan.network.hosts
+
+
+def read_start(configure, capsys, flags=""):
+    configuration = configure(f"{FLAGS} {flags} {AGENT}")
+    report_checks(configuration)
+    told = " ".join(capsys.readouterr().err.split())
+    return configuration.description.agents["scout"].sandbox_plan, told
+
+
+def test_a_token_opens_no_host_and_reads_only_upstreams(configure, shop, capsys):
+    script = """git remote set-url origin https://github.com/acme/shop
+        git remote add again ssh://git@ssh.github.com:443/Acme/shop.git
+        git remote add upstream git@github.com:big/shop
+        git remote add base https://me:pw@github.com/old/shop.git
+        git update-ref refs/remotes/base/next HEAD; git branch -qt next base/next
+        git remote add private https://github.com/me/secrets"""
+    run_script(script, shop)
+    plan, told = read_start(configure, capsys)
+    assert plan.network.hosts == ()
+    assert "ssh://git@ssh.github.com:443/Acme/shop.git" in plan.forges["shop"].remotes
+    urls = plan.forges["shop"].upstream_urls
+    assert sorted(urls) == ["big/shop", "old/shop"]
+    assert "git@github.com:big/shop" in urls["big/shop"]
+    assert "me:pw" not in plan.format_json() + told
+    assert "shop opens no host. Git reads acme/shop, the upstream big/shop," in told
+    assert told.count("is closed") == told.count("Its remote private is closed") == 1
+    assert "any account" not in told
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("host", ["github.com", "ssh.github.com", "*.github.com", "github.com:22"])
+def test_the_start_warns_of_an_allowed_forge(configure, shop, capsys, host):
+    _, told = read_start(configure, capsys, f"--allow-host={host} --allow-host=docs.github.com")
+    assert f"It reaches {host} directly, so it can copy shop to any account there" in told
+
+
+def test_a_remote_without_a_token_opens_its_host_only_elsewhere(configure, shop, capsys):
+    plan, told = read_start(configure, capsys, "--project=plain=~/shop")
+    assert plan.network.hosts == ("github.com:22",)
+    assert plan.network.narrow_for_token().hosts == ()
+    assert "plain has no token, so its remotes open github.com:22, except in projects" in told
 
 
 @pytest.mark.suite("ci")
@@ -225,7 +267,9 @@ def test_the_rehearsal_offers_a_token_and_names_its_faults(rehearse, tmp_path):
         assert "--project-token shop=FORGE_TOKEN" in rehearse(":")
         write(tmp_path / "secrets", f"SHOP_TOKEN={TOKEN}")
         settings = [*name_forge("github", forge.url), 'env_files = ["~/secrets"]']
-        assert "All passed" in rehearse('git fetch; test -z "$SHOP_TOKEN"', *settings)
+        report = rehearse('git fetch; test -z "$SHOP_TOKEN"', *settings)
+        assert "All passed" in report
+        assert f"Anything else on {parse_url(forge.url)} needs an allowed host, or a yes" in report
         forge.may_read_issues = False
         forge.intercept = lambda one: forge.forbidden if one.path.endswith("/permission") else None
         report = " ".join(rehearse(":", *settings).split())
@@ -238,7 +282,7 @@ def test_the_rehearsal_offers_a_token_and_names_its_faults(rehearse, tmp_path):
         report = rehearse(script, *settings)
     assert "FAILED  the token in SHOP_TOKEN" in report
     assert "expired" in report
-    assert "Git LFS is refused" in report
+    assert "FAILED  Git LFS" in report
 
 
 @pytest.mark.suite("ci")
@@ -263,6 +307,7 @@ def test_the_rehearsal_names_a_fork_signing_and_a_private_submodule(
         script = f"{FORK}; {FOLLOW}; git remote set-url upstream {forge.url}/big/shop"
         run_script(script, tmp_path / "shop")
         report = rehearse(":", *name_forge("github", forge.url))
+    assert "The agent cannot fetch from upstream." in report
     assert "FAILED  the base of pull requests" in report
     assert "follows upstream/main in big/shop" in report
 
@@ -282,6 +327,27 @@ def test_a_clone_with_an_ssh_remote_pushes_to_gitea(rehearse, tmp_path, monkeypa
         assert refs[0]["object"] != refs[1]["object"]
         monkeypatch.setenv("SHOP_TOKEN", gitea.create_token(["read:repository"]))
         assert "scope" in rehearse(":", *name_forge("gitea", gitea.url))
+
+
+@pytest.mark.suite("full")
+def test_large_files_come_from_gitea_through_the_proxy(rehearse, tmp_path, monkeypatch):
+    conda.add_git_lfs(monkeypatch)
+    with run_gitea(tmp_path / "gitea") as gitea:
+        repository = gitea.create_repository("shop")
+        monkeypatch.setenv("SHOP_TOKEN", gitea.create_token())
+        script = f"""set -e; git clone -q {gitea.locate_with_login(repository)} other; cd other
+            git lfs install --local; git lfs track '*.bin'; seq 500000 >a.bin; git add .
+            git -c user.name=Me -c user.email=me@example.org commit -qm Large; git push -q
+            git -C ../shop remote set-url origin git@x.test:{repository}.git"""
+        run_script(script, tmp_path)
+        script = """git lfs install --local; git lfs pull; seq 500000 | cmp - a.bin
+            git commit -q --allow-empty -m Small; git push
+            echo new >b.bin; git add b.bin; git commit -qm Large
+            git push 2>&1 | grep 'cannot upload'"""
+        readable = f'sandbox_readable = ["{shutil.which("git-lfs")}"]'
+        report = rehearse(script, *name_forge("gitea", gitea.url), readable)
+    assert "warning Git LFS\n        With a project's token, the agent can download" in report
+    assert "Nothing failed" in report
 
 
 def test_an_unfinished_search_names_no_deploy_key(configure, shop, tmp_path, capsys, monkeypatch):

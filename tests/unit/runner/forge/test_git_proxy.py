@@ -168,7 +168,7 @@ async def test_nothing_else_reaches_the_server(proxy):
     for body in bodies:
         assert "nothing was pushed" in await proxy.send(PUSH, body), body
     upload = b'{"operation":"upload"}'
-    assert "Git LFS does not work" in await proxy.send("info/lfs/objects/batch", upload)
+    assert "Git LFS cannot upload" in await proxy.send("info/lfs/objects/batch", upload)
     assert proxy.list_steps() == ["push_refused"] * (len(bodies) + 1)
     assert "only git's" in await proxy.send("../../../api/v3/repos/acme/shop")
     assert f"{proxy.mock.url}/acme/shop-docs/" in await proxy.send(f"../shop-docs/{LIST}")

@@ -1,6 +1,7 @@
 """Conversations in a project with a token, in real sandboxes."""
 
 import asyncio
+import json
 import re
 import shutil
 import threading
@@ -12,7 +13,10 @@ from corral.core.wire.chats import Chat
 from corral.cowboy.runner_plans import build_plans
 from corral.runner.environment import Inheritance
 from corral.runner.forge import lookups
-from corral.runner.network.plan import NetworkPlan
+from corral.runner.forge.tokens import build_routes
+from corral.runner.network.launch import isolate_command
+from corral.runner.network.plan import Egress, NetworkPlan
+from corral.runner.network.spec import SPEC_VARIABLE
 from corral.runner.prerequisites import refuse_exposed_tokens
 from corral.runner.projects.manifests import read_manifest
 from corral.runner.projects.merges import watch
@@ -22,6 +26,7 @@ from tests.harness.forge.mocks import GitHubMock
 from tests.unit.runner.forge.test_git_proxy import plan_mock
 from tests.unit.runner.test_plan import sources
 from tests.unit.runner.turns.test_cloning import COMMIT, Shop
+from tests.unit.runner.turns.test_isolation import request_hosts
 from tests.unit.runner.turns.test_merges import MOVED
 from tests.unit.runner.turns.test_second_task import confine
 
@@ -48,6 +53,31 @@ def test_no_process_inherits_the_token(mock, tmp_path):
     refuse_exposed_tokens(plans.values(), inheritance)
     with pytest.raises(ConfigError, match="needs isolate"):
         refuse_exposed_tokens(plans.values(), Inheritance(given))
+
+
+def test_a_proxy_with_a_token_lacks_the_hosts_of_other_projects(mock, tmp_path):
+    plan = NetworkPlan(records=tmp_path, hosts=("a.test", "git.test"), of_remotes=("git.test",))
+    route = build_routes({"shop": plan_mock(mock)}, {})["shop"]
+    for forge, allowed in ((route, ["a.test"]), (None, ["a.test", "git.test"])):
+        _, variables = isolate_command(plan, [], ["sh"], {}, Egress(forge=forge))
+        assert json.loads(variables[SPEC_VARIABLE])["allowed"] == allowed
+
+
+@pytest.mark.suite("ci")
+async def test_another_projects_host_needs_a_yes_where_there_is_a_token(mock, runner):
+    shop = Shop(runner)
+    hosts = ("git.test",)
+    network = NetworkPlan(records=shop.home / "private", hosts=hosts, of_remotes=hosts)
+    confine(shop, network=network, forges={"shop": plan_mock(mock, REMOTE)})
+    write(shop.home / "secrets", f"SHOP_TOKEN={mock.token}")
+    await shop.start(f"git clone -q {mock.bare} shop; git -C shop remote set-url origin {REMOTE}")
+    projects = {"shop": {"path": str(shop.home / "shop")}}
+    await runner.start(env_files=[shop.home / "secrets"], projects=projects, default_project="shop")
+    assert "no host of your choice" in await runner.say("show prompt")
+    assert "refused `git.test`" in await runner.say("sh git ls-remote https://git.test/a || :")
+    question = await runner.run(request_hosts("git.test"))
+    assert question.reply.startswith(b"Allow the agent to reach `git.test`?")
+    assert b"Allowed: `git.test`" in (await runner.answer(question, "yes")).reply
 
 
 @pytest.mark.suite("ci")
