@@ -2,6 +2,7 @@
 
 import pytest
 
+from corral.core.wire.push_line import LABEL
 from corral.core.wire.status_facts import Failure, StatusFacts, Todo, decode
 from corral.cowboy.streams.connection import Full
 from corral.runner.protocol.messages import (
@@ -169,6 +170,20 @@ def test_a_notice_ends_with_what_was_pushed(outcome):
     notice = model.redis.outbox[0]
     assert notice["content"].endswith("\n\nPushed.")
     assert decode(notice["corral_facts"]).failure.pushes == "Pushed."
+
+
+def test_a_question_that_a_cancel_overtakes_keeps_its_pushes():
+    model = ModelDeployment(runner="acp")
+    entry = ask(model, b"red", message_id=b"m")
+    model.cancel(b"m")
+    model.runner.runs.clear()
+    line = f"{LABEL} Pushed."
+    result = RunResult("input_required", f"May I?\n\n{line}".encode(), "", True, approval="q")
+    model.driver.on_runner_event(Finished(model.turn(entry).id, 1, result))
+    model.tick()
+    model.settle_all()
+    notice = model.redis.outbox[0]
+    assert (notice["outcome"], decode(notice["corral_facts"]).failure.pushes) == ("cancelled", line)
 
 
 def test_progress_is_activity_for_its_turn_and_those_that_wait():

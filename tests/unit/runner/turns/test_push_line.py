@@ -8,17 +8,29 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge.matrix.markdown import to_html
+from corral.core.failures.kinds import Kind
 from corral.core.wire.push_line import IMITATED, LABEL, POSTPONED, find_report, has_imitation
 from corral.local.servers.wait import until_true
 from corral.runner.acp.output import late_output
+from corral.runner.acp.spending import Spending
 from corral.runner.forge import journal
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.journal import Entry, Step
 from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.push_texts import describe_entries, has_unknown_result
 from corral.runner.forge.status import ChecksResult, Status
-from corral.runner.protocol.messages import Finished, Forget, Go, Kill, Late, Query, RunState
+from corral.runner.protocol.messages import (
+    Finished,
+    Forget,
+    Go,
+    Kill,
+    Late,
+    Query,
+    RunOutcome,
+    RunState,
+)
 from corral.runner.protocol.names import session_id
+from corral.runner.replies.outcome import add_facts, notice
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from tests.harness.forge.mocks import GitHubMock, MockPull
@@ -245,6 +257,17 @@ async def test_a_push_that_a_stop_has_cut_is_told_afterwards_despite_a_kill(runn
     slow_forge.responds.set()
     assert (await runner.wait_for(Late)).result.reply.decode() == LINE
     assert NO_PUSH in await runner.say("next")
+
+
+@pytest.mark.suite("ci")
+async def test_a_cap_does_not_wait_for_the_forge(runner, slow_forge, monkeypatch):
+    capped = add_facts(notice(RunOutcome.AGENT_ERROR, "At its cap."), kind=Kind.TASK_CAP)
+    monkeypatch.setattr(Spending, "describe_stop", lambda _self: capped)
+    await push_in_turn(runner, PUSHED, OPENED)
+    monkeypatch.setattr(Spending, "must_stop", True)
+    runner._starter._pools["a2a"].find_conversation(SESSION).changed.set()
+    failure = (await runner.wait_for(Finished)).result.failure
+    assert (failure.kind, failure.pushes) == (Kind.TASK_CAP, LOGGED_LINE)
 
 
 @pytest.mark.suite("ci")
