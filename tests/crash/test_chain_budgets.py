@@ -1,20 +1,25 @@
 """A daily budget stops running and waiting turns through every service, whatever is killed."""
 
 import contextlib
+import os
+import subprocess
 
 import pytest
 
 from corral.bridge import crashpoints
-from corral.local.servers.wait import until_async
+from corral.local.servers.wait import until_async, until_true
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.gateway import SOURCE
 from tests.contract.bridge.ledger.test_budgets import ZONE
 from tests.contract.bridge.ledger.test_spending import SPENT, STOPPED
 from tests.crash.test_chain_acp import GHOST, AcpChain, Room
 from tests.crash.test_chain_continuations import query
+from tests.crash.test_chain_issue_pauses import COST
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import NioPerson
-from tests.harness.chain.stack import PATIENCE_S
+from tests.harness.chain.stack import PATIENCE_S, SETTINGS
+from tests.harness.night.backlog_stack import BacklogStack
+from tests.unit.runner.turns.test_background_work import run_call
 
 PROMPT_COST = 0.25  # the scripted agent reports it when a prompt begins
 
@@ -78,3 +83,43 @@ async def test_a_cost_outside_a_turn_is_charged_once_through_a_kill_of_the_bridg
         await chain.restart_bridge(**chain.settings)
         is_charged = f"SELECT ({SPENT}) = {PROMPT_COST + 0.5}"
         await until_async(lambda: query(chain, is_charged), PATIENCE_S, "the cost")
+
+
+class ResumableStack(BacklogStack):
+    """Its agent goes on after a turn's end once the test writes to the pipe `continue`."""
+
+    def _configure_agent(self):
+        agent = super()._configure_agent()
+        agent["environment"]["CONTINUE"] = str(self.model_folder / "continue")
+        return agent
+
+
+async def test_the_unprompted_budget_ends_a_schedules_background_work_and_no_persons():
+    def start_command(name):
+        return run_call(name, f"sh flock {chain.model_folder / name} sleep 600 >/dev/null 2>&1 &")
+
+    def is_running(name):
+        probe = subprocess.run(["flock", "-n", chain.model_folder / name, "true"], check=False)
+        return probe.returncode == 1
+
+    ready_to_start()
+    async with ResumableStack() as chain, NioPerson(chain.person.url, "ann") as person:
+        pipe = chain.model_folder / "continue"
+        os.mkfifo(pipe)
+        await chain.restart_bridge(**SETTINGS, unprompted_budget={"cost": 1}, time_zone=ZONE)
+        room = Room(person, await person.room(GHOST))
+        await room.ask(f"begun by Ann\n{start_command('asked')}")
+        await room.final("begun by Ann")
+        steps = f"begun by a schedule\n{start_command('scheduled')}\nend\nupdate {COST}"
+        await room.ask(f"!schedule every 1h {steps}")
+        make_due = "UPDATE bridge_schedules SET next_at = now(), wake_at = now() RETURNING true"
+        await until_async(lambda: chain.pool.fetchval(make_due), PATIENCE_S, "the schedule")
+        has_run = "SELECT terminal_at FROM bridge_delegations WHERE origin = 'schedule'"
+        await until_async(lambda: chain.pool.fetchval(has_run), PATIENCE_S, "its run")
+        await until_true(lambda: is_running("scheduled"), PATIENCE_S, "its command")
+
+        pipe.write_text("x")
+        notice = await room.final("A daily budget is used up")
+        assert "scheduled" in notice["body"]
+        await until_true(lambda: not is_running("scheduled"), PATIENCE_S, "its command's end")
+        assert is_running("asked")
