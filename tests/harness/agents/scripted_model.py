@@ -72,7 +72,7 @@ text(result.output ?? result);
 """
 OPENCODE_CALL = """
 for (const space of Object.keys(tools))
-  for (const name of Object.keys(tools[space]))
+  for (const name of Object.keys(tools[space]).sort((a, b) => a.length - b.length))
     if (name.endsWith(suffix)) return await tools[space][name](input);
 return `no tool ${suffix}`;
 """

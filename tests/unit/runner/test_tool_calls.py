@@ -79,6 +79,12 @@ def test_a_patch_by_opencode_is_shown_once(cwd):
     assert "PATCH" in tool_calls.describe(call | {"content": diffs[:1]}, cwd)[0]
 
 
+def test_an_edit_by_opencode_2_is_shown_once(cwd):
+    arguments = {"path": str(cwd / "a"), "oldString": "one", "newString": "uno"}
+    call = edit([diff(cwd / "a", "one\ntwo\n", "uno\ntwo\n")], rawInput=arguments, name="edit")
+    assert tool_calls.describe(call, cwd)[0].count("uno") == 1
+
+
 @pytest.mark.parametrize("count", [30, 3000])
 def test_an_edit_shows_added_lines_and_no_json(cwd, count):
     old, new = ("\n".join(f"{word} {n:048}" for n in range(count)) for word in ("old", "new"))

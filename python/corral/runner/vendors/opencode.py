@@ -169,10 +169,12 @@ class Opencode(Vendor):
     def review_model(
         self, current: str, offered: Sequence[str], environment: Mapping[str, str], folder: Path
     ) -> ModelChange | None:
-        """Whatever keys it has, it falls back to opencode.ai without a usable configured model."""
-        if not current.startswith(_OWN):
-            return None
+        """Without a usable configured model, it falls back to opencode.ai or another provider."""
         configured = find_configured_model(environment, folder)
+        is_version_2 = self.version is not None and self.version >= (2, 0)
+        is_substitute = is_version_2 and configured and configured not in offered
+        if not (current.startswith(_OWN) or is_substitute):
+            return None
         if configured == current:
             return None
         if configured in offered:  # the session is older than that setting
@@ -281,6 +283,8 @@ class Opencode(Vendor):
         return moves
 
     def list_repeated_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        if tool_call.get("name") == "edit" and tool_call.get("kind") == "edit":
+            return ("oldString", "newString")  # version 2's diff is of the whole file
         is_patch = "diff" in as_object(tool_call.get("rawInput"))
         is_complete = len(list_diffs(tool_call)) == max(len(_list_patched_files(tool_call)), 1)
         return ("diff", "files", "filepath") if is_patch and is_complete else ()
