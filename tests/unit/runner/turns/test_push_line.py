@@ -123,7 +123,7 @@ def test_an_entry_that_was_cut_costs_no_other(tmp_path):
 @pytest.fixture
 async def route(runner, tmp_path, clock, monkeypatch):
     """The route of the runner's default project. The test writes the journal in a proxy's place."""
-    made = {"token": "a-token-for-tests", "repository": "acme/shop", "base": ""}
+    made = {"kind": "github", "token": "a-token-for-tests", "repository": "acme/shop", "base": ""}
     build_plans = conftest.build_plans
 
     def add_route(*arguments, **options):
