@@ -59,91 +59,100 @@ def list_unserved(
     return list(dict.fromkeys(unserved))
 
 
-def _read_forge(
-    project_name: str, project: Mapping[str, Any], variables: Mapping[str, str]
-) -> ForgePlan:
-    """Read the remote to which a clone pushes, and its upstreams."""
+class _Original:
+    """The remotes of a project's original repository. Methods raise `CorralError`."""
 
-    def ask(*arguments: str) -> str:
-        return ask_git(variables, project["path"], *arguments).strip()
+    def __init__(self, name: str, project: Mapping[str, Any], variables: Mapping[str, str]) -> None:
+        self._name = name
+        self._project = project
+        self._variables = variables
+        self.settings = git_settings.parse_settings(self.ask(*git_settings.LIST_SETTINGS))
+        self.remotes = git_settings.list_remotes(self.settings, Path(project["path"]))
+        self.push_remote = git_settings.choose_push_remote(self.settings, self.remotes)
+        self.push_url = self.ask("remote", "get-url", "--push", "--", self.push_remote)
+        self.forge = self._locate(self.push_url)
 
-    def locate(url: str) -> ForgePlan:
-        if server := find_server(url, variables):
-            return plan_forge(project, url, server, project_name)
-        raise ConfigError("a token needs an SSH or HTTPS remote named origin")
+    def ask(self, *arguments: str) -> str:
+        return ask_git(self._variables, self._project["path"], *arguments).strip()
 
-    settings = git_settings.parse_settings(ask(*git_settings.LIST_SETTINGS))
-    remotes = git_settings.list_remotes(settings, Path(project["path"]))
-    name = git_settings.choose_push_remote(settings, remotes)
-    push_url = ask("remote", "get-url", "--push", "--", name)
-    forge = locate(push_url)
-    own_urls = (push_url, forge.url)
-
-    def list_urls(repository: str) -> list[str]:
+    def list_urls(self, repository: str) -> list[str]:
         """Return the URLs by which a clone may know one of the server's repositories."""
+        forge = self.forge
         # An older clone may have another form of the URL than the original has now.
         urls = [f"{forge.url}/{repository}.git"]
         urls.append(f"git@{urlsplit(forge.url).hostname}:{repository}.git")
-        for remote, entries in remotes.items():
+        for remote, entries in self.remotes.items():
+            is_own = remote == self.push_remote and repository == forge.repository
             for url in _select_urls(entries):
-                resolved = ask("ls-remote", "--get-url", "--", url)
+                resolved = self.ask("ls-remote", "--get-url", "--", url)
                 with contextlib.suppress(ConfigError):
-                    if locate(resolved).repository.lower() != repository.lower():
-                        continue
-                    is_own = remote == name and repository == forge.repository
-                    if is_own or _is_served(resolved, own_urls, variables):
+                    is_named = self._locate(resolved).repository.lower() == repository.lower()
+                    if is_named and (is_own or self.is_served(resolved)):
                         urls.append(url)
         return list(dict.fromkeys(urls))
 
-    urls = list_urls(forge.repository)
-    urls += filter(parse_server, [push_url])  # over HTTP, it may have a password
+    def list_others(self) -> dict[str, str]:
+        """Return the server's other repositories, by remote."""
+        others = {}
+        for remote in self.remotes:
+            url = self.ask("remote", "get-url", "--", remote)
+            with contextlib.suppress(ConfigError):
+                repository = self._locate(url).repository
+                if repository.lower() != self.forge.repository.lower() and self._shares_server(url):
+                    others[remote] = repository
+        return others
+
+    def is_served(self, url: str) -> bool:
+        """Whether the token's server has this URL. An unusual web port may be another server's."""
+        web = parse_url(url)
+        if web and web.port not in (80, HTTPS_PORT):
+            return web in (parse_url(self.push_url), parse_url(self.forge.url))
+        return self._shares_server(url)
+
+    def _shares_server(self, url: str) -> bool:
+        """No pull request leads to another server, such as a mirror's."""
+        urls = (url, self.push_url, self.forge.url)
+        servers = [find_server(one, self._variables) for one in urls]
+        first, *rest = [name_web_host(server) if server else "" for server in servers]
+        return first in rest
+
+    def _locate(self, url: str) -> ForgePlan:
+        if server := find_server(url, self._variables):
+            return plan_forge(self._project, url, server, self._name)
+        raise ConfigError("a token needs an SSH or HTTPS remote named origin")
+
+
+def _read_forge(name: str, project: Mapping[str, Any], variables: Mapping[str, str]) -> ForgePlan:
+    """Read the remote to which a clone pushes, and its upstreams."""
+    original = _Original(name, project, variables)
+    urls = original.list_urls(original.forge.repository)
+    urls += filter(parse_server, [original.push_url])  # over HTTP, it may have a password
     base = project.get("base_branch", "")
     remote, _, branch = base.partition("/")
-    if branch and remote in (*remotes, "origin"):
+    if branch and remote in (*original.remotes, "origin"):
         base = "" if branch == "HEAD" else branch
-    forge = replace(forge, remotes=tuple(dict.fromkeys(urls)), base=base)
+    forge = replace(original.forge, remotes=tuple(dict.fromkeys(urls)), base=base)
 
-    others = {}
-    for remote in remotes:
-        url = ask("remote", "get-url", "--", remote)
-        with contextlib.suppress(ConfigError):
-            repository = locate(url).repository
-            is_other = repository.lower() != forge.repository.lower()
-            if is_other and _share_server(url, own_urls, variables):
-                others[remote] = repository
+    others = original.list_others()
     if not others:
         return forge
-    upstreams = Upstreams(ask, {key: value for key, value, _ in settings}, others)
-    forge = _add_upstreams(forge, upstreams, project.get("base_branch", ""), name)
+    settings = {key: value for key, value, _ in original.settings}
+    upstreams = Upstreams(original.ask, settings, others)
+    forge = _add_upstreams(forge, upstreams, project.get("base_branch", ""), original.push_remote)
 
     # Any further remote may be a private copy, which the token could open to all who use the agent.
     followed = [upstream.remote for upstream in (forge.upstreams or {}).values()]
     upstream_urls = {}
     for remote, repository in others.items():
-        is_upstream = remote in (name, "origin", "upstream", *followed)
-        if is_upstream and _is_served(ask("remote", "get-url", "--", remote), own_urls, variables):
-            upstream_urls[repository] = list_urls(repository)
+        is_upstream = remote in (original.push_remote, "origin", "upstream", *followed)
+        if is_upstream and original.is_served(original.ask("remote", "get-url", "--", remote)):
+            upstream_urls[repository] = original.list_urls(repository)
     return replace(forge, upstream_urls=upstream_urls or None)
 
 
 def _select_urls(entries: Sequence[tuple[str, str]]) -> list[str]:
     """Return the URLs among a remote's settings."""
     return [value for key, value in entries if key in ("url", "pushurl")]
-
-
-def _is_served(url: str, own_urls: Sequence[str], variables: Mapping[str, str]) -> bool:
-    """Whether the token's server has this remote. An unusual web port may be another server's."""
-    web = parse_url(url)
-    if web and web.port not in (80, HTTPS_PORT):
-        return web in map(parse_url, own_urls)
-    return _share_server(url, own_urls, variables)
-
-
-def _share_server(url: str, others: Sequence[str], variables: Mapping[str, str]) -> bool:
-    """No pull request leads to another server, such as a mirror's."""
-    servers = [find_server(one, variables) for one in (url, *others)]
-    first, *rest = [name_web_host(server) if server else "" for server in servers]
-    return first in rest
 
 
 def _add_upstreams(

@@ -37,7 +37,8 @@ async def start(runner, shop):
 async def shop(mock, runner, monkeypatch):
     monkeypatch.setattr(lookups, "FORGE_TIMEOUT_S", 60)
     shop = Shop(runner)
-    network = NetworkPlan(records=shop.home / "private")
+    hosts = (mock.url.removeprefix("http://"),)  # as a second project without a token opens it
+    network = NetworkPlan(records=shop.home / "private", hosts=hosts, of_remotes=hosts)
     confine(shop, [ROOT / "python"], network=network, forges={"shop": plan_mock(mock, REMOTE)})
     write(shop.home / "secrets", f"SHOP_TOKEN={mock.token}")
     runner.has_desk = True
@@ -63,6 +64,18 @@ async def test_a_terminal_continues_an_earlier_branch_and_its_commits_are_ours(m
     told = await runner.say("show prompt", **first)
     assert f"The server has `{branch}` at `{mock.read_branch(branch)[:7]}`." in told
     assert "somebody else has pushed" not in told.lower()
+
+
+async def test_a_terminal_reaches_only_its_repository(mock, runner, shop):
+    await runner.say("hello", **handoff.DIRECT)
+    mock.requests.clear()
+    async with handoff.lock_chat(runner) as request:
+        await handoff.open_terminal(runner, request)
+        launch = await runner.desk["lend"](request)
+        handoff.run_terminal(launch, f"git ls-remote {mock.url}/other/copy; git fetch")
+    paths = [request.path for request in mock.requests]
+    assert "/acme/shop.git/info/refs" in paths
+    assert not [path for path in paths if "other" in path]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
