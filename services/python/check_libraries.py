@@ -54,6 +54,7 @@ def check_click() -> None:
 
 
 def check_cryptography() -> None:
+    from corral.bridge.encryption import attachments
     from corral.gateway import certificates
     from corral.gateway.addresses import parse_address
 
@@ -61,6 +62,9 @@ def check_cryptography() -> None:
         path = Path(file.name)
         path.write_bytes(certificates.build_self_signed(parse_address("127.0.0.1:8443")))
         certificates.load_context(path, None)
+    ciphertext, description = attachments.encrypt(b"an attachment")
+    assert ciphertext != b"an attachment"
+    assert attachments.decrypt(ciphertext, description) == b"an attachment"
 
 
 def check_genai_prices() -> None:
@@ -106,14 +110,6 @@ def check_prometheus_client() -> None:
     metrics = Metrics("check")
     metrics.counter("runs", "Runs.").inc()
     assert "check_runs_total 1" in metrics.render()
-
-
-def check_pycryptodome() -> None:
-    from corral.bridge.encryption import attachments
-
-    ciphertext, file = attachments.encrypt(b"an attachment")
-    assert ciphertext != b"an attachment"
-    assert attachments.decrypt(ciphertext, file) == b"an attachment"
 
 
 def check_pydantic_settings() -> None:

@@ -54,6 +54,8 @@ def from_base64(text: str) -> bytes:
 
 
 def _aes_ctr(key: bytes, iv: bytes, data: bytes) -> bytes:
-    from Crypto.Cipher import AES  # slow to import, and most processes never see a file
+    # It is slow to import, and most processes never see a file.
+    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-    return AES.new(key, AES.MODE_CTR, nonce=iv[:8], initial_value=iv[8:]).encrypt(data)
+    encryptor = Cipher(algorithms.AES(key), modes.CTR(iv)).encryptor()
+    return encryptor.update(data) + encryptor.finalize()

@@ -51,9 +51,9 @@ let
     mautrix = "0.21.0";
     mcp = "2.2.0";
     mcp-types = "2.2.0";
+    msgspec = "0.20.0";
     opentelemetry-api = "1.34.0";
     prometheus-client = "0.25.0";
-    pycryptodome = "3.23.0";
     pydantic = "2.14.2";
     pydantic-settings = "2.12.0";
     pyjwt = "2.13.0";
