@@ -97,7 +97,7 @@ async def time_polls(runner, rounds):
     """Return each poll's CPU time and the interval after it."""
     from corral.runner.follow import request_budget
 
-    follower = runner._starter._pools["a2a"].follower
+    follower = runner._starter._acp_sources["a2a"].follower
     await follower.close()  # its own timer
     runner.list_missing()  # as at a runner's start, this reads the token
     (poller,) = follower._pollers.values()
@@ -162,7 +162,7 @@ async def time_changes(folder, forge):
     runner = Runner(folder)
     await start_runner(runner, {"shop": plan})
     runner.list_missing()  # as at a runner's start, this reads the token
-    follower = runner._starter._pools["a2a"].follower
+    follower = runner._starter._acp_sources["a2a"].follower
     waves.follow(follower._store)
     started_s = time.monotonic()
     follower._poll_soon("shop")

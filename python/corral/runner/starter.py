@@ -57,8 +57,8 @@ from corral.runner.voice import audio, voice_texts
 # Each agent has a runner, so that loads the ACP client and most kinds of run only if it needs them.
 if TYPE_CHECKING:
     from corral.core.control_socket import Handler
-    from corral.runner.acp.pool import Pool
     from corral.runner.acp.retention import Retention
+    from corral.runner.acp.source import AcpSource
     from corral.runner.disk.watch import DiskWatch
     from corral.runner.disk.writers import Work
     from corral.runner.handoff.desk import Desk
@@ -140,12 +140,12 @@ class Starter:
         self._homes: Homes | None = None
         self._open_homes()
         self._countings = Countings(agent, plans, channels, self._launcher.network)
-        self._pools = self._create_pools()
+        self._acp_sources = self._create_acp_sources()
         self._acp_runs: WeakSet[AcpRun] = WeakSet()
         self._programs: WeakSet[ExecRun] = WeakSet()
         self._disk_watch: DiskWatch | None = None
-        for pool in self._pools.values():
-            pool.on_background_work = self.watch_disk
+        for source in self._acp_sources.values():
+            source.on_background_work = self.watch_disk
         self._desks: dict[str, Desk] = {}  # by source
         self._listings: dict[bool, asyncio.Task[None]] = {}  # by whether they have sizes
         self._secrets: dict[str, Secrets] = {}  # by source
@@ -185,31 +185,32 @@ class Starter:
         run = self._exec_runs.get(channel.session)
         return run is not None and run.result is None
 
-    def _create_pools(self) -> dict[str, Pool]:
+    def _create_acp_sources(self) -> dict[str, AcpSource]:
         plans = {source: plan for source, plan in self._plans.items() if isinstance(plan, AcpPlan)}
         if not plans or self._channels is None:
             return {}
-        from corral.runner.acp.pool import Pool
+        from corral.runner.acp.source import AcpSource
         from corral.runner.projects.provenance import Activity
 
         activity = Activity()  # sources can share a directory
         return {
-            source: Pool(
+            name: AcpSource(
                 self._agent,
+                name,
                 plan,
                 self._channels,
                 self._launcher,
-                source,
                 activity,
-                self._countings.find(source),
+                self._countings.find(name),
             )
-            for source, plan in plans.items()
+            for name, plan in plans.items()
         }
 
     @property
     def warm_leaders(self) -> set[int]:
         """Pids of the ACP agents, which outlive their runs, and of the transcribers."""
-        owners: list[Pool | Desk | Transcriber] = [*self._pools.values(), *self._desks.values()]
+        owners: list[AcpSource | Desk | Transcriber] = [*self._acp_sources.values()]
+        owners += self._desks.values()
         owners += self._transcribers.values()
         pids: set[int] = set()
         for owner in owners:
@@ -218,7 +219,7 @@ class Starter:
 
     def watch_disk(self) -> None:
         """Watch the free space until no agent works any more."""
-        if self._channels is None or not (self._pools or self._programs):
+        if self._channels is None or not (self._acp_sources or self._programs):
             return
         if self._disk_watch is None:
             from corral.runner.disk.watch import DiskWatch
@@ -230,7 +231,7 @@ class Starter:
         return self._disk_watch.list_faults() if self._disk_watch else []
 
     def list_forge_faults(self) -> list[Finding]:
-        followers = [pool.follower for pool in self._pools.values() if pool.follower]
+        followers = [source.follower for source in self._acp_sources.values() if source.follower]
         return [fault for follower in followers for fault in follower.list_faults()]
 
     def list_price_warnings(self) -> list[Finding]:
@@ -238,84 +239,84 @@ class Starter:
 
     def list_script_warnings(self) -> list[Finding]:
         warnings = []
-        for pool in self._pools.values():
-            warnings += pool.projects.script_failures.list_warnings()
+        for source in self._acp_sources.values():
+            warnings += source.projects.script_failures.list_warnings()
         return warnings
 
     def _list_work(self) -> list[Work]:
         works: list[Work] = [run for run in self._programs if run.phase is RunPhase.RUNNING]
-        for pool in self._pools.values():
+        for source in self._acp_sources.values():
             from corral.runner.runs.writing_work import list_work
 
-            works += list_work(pool, self._acp_runs)
+            works += list_work(source, self._acp_runs)
         return works
 
     def open_desk(self, source: str) -> dict[str, Handler]:
         """Allow hand-offs for an ACP source, and return the handlers for the owner's commands."""
-        if source not in self._pools or self._channels is None:
+        if source not in self._acp_sources or self._channels is None:
             return {}
         from corral.runner.handoff.desk import Desk
         from corral.runner.handoff.handlers import DeskHandlers
 
-        self._desks[source] = Desk(self._pools[source], source, self._channels, self._launcher)
+        self._desks[source] = Desk(self._acp_sources[source], self._channels, self._launcher)
         return DeskHandlers(self._desks[source], self._inheritance.reload).table()
 
     def withdraw_question(self, turn: str) -> None:
         """Deny the permission request that was this turn's reply, if it is still open."""
-        if pool := self._pools.get(source_of(turn)):
-            pool.withdraw(turn)
+        if source := self._acp_sources.get(source_of(turn)):
+            source.pool.withdraw(turn)
 
     def send_late_output(self, send: Callable[[RunnerEvent], None]) -> None:
         """Start sending ACP agents' late output and expiring files. Close orphaned questions."""
-        for pool in self._pools.values():
-            pool.spool.start(send)
-            pool.unanswered.recover()
-            if pool.follower:
-                pool.follower.start()
-        of_pools = [pool.retention for pool in self._pools.values()]
-        for retention in [*of_pools, *self._retentions.values()]:
+        for source in self._acp_sources.values():
+            source.spool.start(send)
+            source.unanswered.recover()
+            if source.follower:
+                source.follower.start()
+        of_sources = [source.retention for source in self._acp_sources.values()]
+        for retention in [*of_sources, *self._retentions.values()]:
             self._sweepers.append(report_errors(asyncio.create_task(retention.keep_sweeping())))
         self._sweepers += self._countings.start_sweeping()
 
     def forget_late_output(self, turn: str) -> None:
-        if pool := self._pools.get(source_of(turn)):
-            pool.spool.forget(turn)
+        if source := self._acp_sources.get(source_of(turn)):
+            source.spool.forget(turn)
 
     def read_work(self, turn: str) -> bytes:
         """Return the stored list of an ACP turn's tool calls."""
-        pool = self._pools.get(source_of(turn))
-        return pool.work.read(turn) if pool else b""
+        source = self._acp_sources.get(source_of(turn))
+        return source.work.read(turn) if source else b""
 
     def read_failure(self, turn: str) -> Failure:
         """Return whether a dead runner's turn may be continued."""
-        pool = self._pools.get(source_of(turn))
-        return pool.work.read_mark(turn) if pool and pool.plan.auto_continue else NO_FAILURE
+        source = self._acp_sources.get(source_of(turn))
+        return source.work.read_mark(turn) if source and source.plan.auto_continue else NO_FAILURE
 
     def send_lost_state(
         self, state: RunState, send: Callable[[RunState], None], *, is_stop: bool
     ) -> None:
-        if pool := self._pools.get(source_of(state.turn)):
-            send = partial(pool.push_lines.send_lost_state, send=send, is_stop=is_stop)
+        if source := self._acp_sources.get(source_of(state.turn)):
+            send = partial(source.push_lines.send_lost_state, send=send, is_stop=is_stop)
         self._countings.send_lost_state(source_of(state.turn), state, send)
 
     def expect_restart(self) -> None:
-        for pool in self._pools.values():
-            pool.expect_shutdown(Shutdown.RESTART)
+        for source in self._acp_sources.values():
+            source.expect_shutdown(Shutdown.RESTART)
 
     def expect_switch(self) -> None:
-        for pool in self._pools.values():
-            pool.expect_shutdown(Shutdown.SWITCH)
+        for source in self._acp_sources.values():
+            source.expect_shutdown(Shutdown.SWITCH)
 
     def check_for_reboot(self) -> None:
         """Count the machine's orderly shutdown as a restart. Call it before the runs stop."""
-        pools = [pool for pool in self._pools.values() if pool.plan.auto_continue]
-        if pools and reboots.is_machine_stopping():
-            for pool in pools:
-                pool.expect_shutdown(Shutdown.REBOOT)
+        sources = [source for source in self._acp_sources.values() if source.plan.auto_continue]
+        if sources and reboots.is_machine_stopping():
+            for source in sources:
+                source.expect_shutdown(Shutdown.REBOOT)
 
     def forget_work(self, turn: str) -> None:
-        if pool := self._pools.get(source_of(turn)):
-            pool.forget_work(turn)
+        if source := self._acp_sources.get(source_of(turn)):
+            source.forget_work(turn)
         if counting := self._countings.find(source_of(turn)):
             counting.forget_turn(turn)
 
@@ -323,8 +324,8 @@ class Starter:
         """Inspect the clones in the background. Concurrent requests share one response."""
 
         async def inspect_and_send() -> None:
-            pools = self._pools.values()
-            lists = await asyncio.gather(*(pool.list_clones(sizes=sizes) for pool in pools))
+            sources = self._acp_sources.values()
+            lists = await asyncio.gather(*(source.list_clones(sizes=sizes) for source in sources))
             send(Clones(tuple(chain.from_iterable(lists)), sizes))
 
         if sizes not in self._listings or self._listings[sizes].done():
@@ -339,7 +340,7 @@ class Starter:
         for listing in list(self._listings.values()):
             listing.cancel()
             await asyncio.wait([listing])
-        await asyncio.gather(*(pool.close() for pool in self._pools.values()))
+        await asyncio.gather(*(source.close() for source in self._acp_sources.values()))
 
     def start(
         self,
@@ -387,9 +388,9 @@ class Starter:
                 case AcpPlan() if request.approval == STEER_ID:
                     from corral.runner.runs.steering_run import SteeringRun
 
-                    pool = self._pool_for(request)
+                    source = self._admit_to_pool(request)
                     self._store.save(record)
-                    return Started(SteeringRun(pool, request, on_over), record)
+                    return Started(SteeringRun(source, request, on_over), record)
                 case AcpPlan() | ExecPlan() if self._needs_voice_run(plan, request):
                     return self._start_voice(plan, request, record, on_over, on_progress)
                 case AcpPlan() | ExecPlan():
@@ -429,31 +430,31 @@ class Starter:
         """Return a follow-up's home, or None if it must not run. Any other request gets ""."""
         if not request.origin.pull or request.approval is not None:
             return ""
-        pool = self._pools.get(request.source)
-        if pool is None or pool.follower is None:
+        source = self._acp_sources.get(request.source)
+        if source is None or source.follower is None:
             return None
-        return pool.follower.admit_turn(pool.find_channel(request.session), request)
+        return source.follower.admit_turn(source.find_channel(request.session), request)
 
     def _admit_issue(self, request: PrepareRequest) -> None:
         """Set up the conversation of an issue task, before anything asks for its project."""
-        pool = self._pools.get(request.source)
-        if pool and (assignment := request.origin.issue):
-            channel = pool.find_channel(request.session)
+        source = self._acp_sources.get(request.source)
+        if source and (assignment := request.origin.issue):
+            channel = source.find_channel(request.session)
             place = channel.find_place(request.origin.place)
-            pool.issues.prepare_conversation(channel, place, assignment)
+            source.issues.prepare_conversation(channel, place, assignment)
 
     def _assign_home(self, plan: Plan | None, request: PrepareRequest, given: str) -> None:
         homes = self._homes
         if not (homes and self._channels and isinstance(plan, ExecPlan | AcpPlan)):
             return
-        pool = self._pools.get(request.source)
-        if pool and request.approval is not None and not _has_own_run(request):
+        source = self._acp_sources.get(request.source)
+        if source and request.approval is not None and not _has_own_run(request):
             return  # it goes to a turn that has its home
         self._reload_variables()
         channel = Channel(self._channels, request.session)
         name = given or homes.choose(channel, request)
-        if pool and name != homes.read_name(channel) and pool.roster.has_process(channel):
-            pool.leave_home(channel)
+        if source and name != homes.read_name(channel) and source.roster.has_process(channel):
+            source.pool.leave_home(channel)
             raise RefusedError(CHANNEL_BUSY)
         if reason := homes.check_login(name, plan):
             raise RefusedError(reason)
@@ -480,16 +481,16 @@ class Starter:
     def _start_command(
         self, request: PrepareRequest, record: RunRecord, on_over: Callable[[], None]
     ) -> Run:
-        pool = self._pools.get(request.source)
-        if pool is None:
+        source = self._acp_sources.get(request.source)
+        if source is None:
             raise RefusedError("channels_dir_unusable: not set")
         self._reload_variables()  # their secrets must stay out of a patch
-        self._check_metadata(pool, request)
+        self._check_metadata(source, request)
         self._store.save(record)
         if request.order.last_command is DIFF:
             from corral.runner.runs.diff_run import DiffRun
 
-            return DiffRun(pool, request, on_over)
+            return DiffRun(source, request, on_over)
         if desk := self._desks.get(request.source):
             from corral.runner.runs.handoff_run import HandoffRun
 
@@ -498,31 +499,31 @@ class Starter:
 
     def _start_query(self, request: PrepareRequest, on_over: Callable[[], None]) -> Run | None:
         """Return the run of a query about pull requests, issues or background work."""
-        pool = self._pools.get(request.source)
-        if pool is None or request.approval != STEER_ID:
+        source = self._acp_sources.get(request.source)
+        if source is None or request.approval != STEER_ID:
             return None
         from corral.runner.runs.queries import start_query
 
         def choose_home() -> str:
-            channel = pool.find_channel(request.session)
+            channel = source.find_channel(request.session)
             return self._homes.choose(channel, request) if self._homes else ""
 
         if request.prompt.startswith(issues.QUERY.encode()):
             self._reload_variables()  # it needs the token
-        return start_query(pool, request, choose_home, on_over)
+        return start_query(source, request, choose_home, on_over)
 
     def _refuse_continuation(self, request: PrepareRequest) -> str | None:
         """Return the reply to an automatic continuation that must not run, or None."""
-        pool = self._pools.get(request.source)
-        if pool is None or request.approval is not None or not request.origin.start_by_ms:
+        source = self._acp_sources.get(request.source)
+        if source is None or request.approval is not None or not request.origin.start_by_ms:
             return None
         from corral.runner.acp.continuations import find_refusal
 
         desk = self._desks.get(request.source)
         is_in_terminal = desk is not None and desk.find_holder(request) is not None
-        channel = pool.find_channel(request.session)
+        channel = source.find_channel(request.session)
         homes = self._launcher.homes
-        return find_refusal(request, pool.plan, channel, homes, is_in_terminal=is_in_terminal)
+        return find_refusal(request, source.plan, channel, homes, is_in_terminal=is_in_terminal)
 
     def _needs_voice_run(self, plan: ExecPlan | AcpPlan, request: PrepareRequest) -> bool:
         """Without a transcriber, only a program's reply in a chat gets a remark from here."""
@@ -568,9 +569,9 @@ class Starter:
 
         if request.approval is None:  # an answer starts no process
             self._reload_variables()
-        pool = self._pool_for(request)
+        source = self._admit_to_pool(request)
         self._store.save(record)
-        run = AcpRun(pool, request, on_over, on_progress)
+        run = AcpRun(source, request, on_over, on_progress)
         self._acp_runs.add(run)
         return run, record
 
@@ -588,19 +589,19 @@ class Starter:
         except CorralError as error:
             raise RefusedError(UNAVAILABLE) from error
 
-    def _pool_for(self, request: PrepareRequest) -> Pool:
-        """Return the source's pool if it accepts the request now. Raises `RefusedError`."""
-        pool = self._pools.get(request.source)
-        if pool is None:
+    def _admit_to_pool(self, request: PrepareRequest) -> AcpSource:
+        """Return the request's source if its pool accepts it now. Raises `RefusedError`."""
+        source = self._acp_sources.get(request.source)
+        if source is None:
             raise RefusedError("channels_dir_unusable: not set")
-        if reason := pool.refusal(request):
+        if reason := source.pool.refusal(request):
             raise RefusedError(reason)
-        self._check_metadata(pool, request)
-        return pool
+        self._check_metadata(source, request)
+        return source
 
-    def _check_metadata(self, pool: Pool, request: PrepareRequest) -> None:
+    def _check_metadata(self, source: AcpSource, request: PrepareRequest) -> None:
         """Validate now: after `go` it is too late to refuse."""
-        agent_environment(pool.plan, self._agent, request, "")
+        agent_environment(source.plan, self._agent, request, "")
         _ = request.attached  # raises if the attachments are malformed
 
     def _start_exec(

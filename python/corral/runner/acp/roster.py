@@ -31,6 +31,7 @@ class Roster:
         return session
 
     async def wait_for_closing(self) -> None:
+        """Wait for closing processes, so that a new one overlaps with none of them."""
         if self._closing:
             await asyncio.wait([conversation.close() for conversation in self._closing])
 

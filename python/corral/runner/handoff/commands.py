@@ -36,10 +36,10 @@ class ChatCommand:
 
     def __init__(self, desk: Desk, request: PrepareRequest) -> None:
         self._desk = desk
-        self._pool = desk.pool
+        self._source = desk.source
         self._request = request
         self._sender = os.fsdecode(request.sender or b"")
-        self._channel = desk.pool.find_channel(request.session)
+        self._channel = desk.source.find_channel(request.session)
         self._is_direct = bool(request.origin.place) and not request.origin.group
 
     async def run(self) -> str:
@@ -87,7 +87,7 @@ class ChatCommand:
         crashpoint(COPIED)
         workplace = Workplace(self._desk.plan, self._channel, location)
         forked = await self._fork(workplace, offer.session_id)
-        first_session = self._pool.locate_workplace(self._request).location.first_session
+        first_session = self._source.locate_workplace(self._request).location.first_session
         choices = {FROM_TERMINAL: "yes", switches.TITLE: offer.title}
         is_below = not is_same_folder(offer.folder, location.directory)
         if is_below:
@@ -117,14 +117,16 @@ class ChatCommand:
         return bookmark.describe() + ending
 
     async def _switch(self, target: Bookmark) -> None:
-        pool = self._pool
-        if warm := pool.find_conversation(self._request.session):
-            pool.retire(warm, SWITCHED if warm.late.would_interrupt(exited=False) else "")
-        await pool.wait_for_closing()
-        current = pool.locate_workplace(self._request).location
+        source = self._source
+        if warm := source.find_conversation(self._request.session):
+            warm.retire(SWITCHED if warm.late.would_interrupt(exited=False) else "")
+        await source.roster.wait_for_closing()
+        current = source.locate_workplace(self._request).location
         switches.commit_switch(self._channel, current, target)
-        switches.finish_switch(self._channel, pool.projects)
-        pool.projects.record_choice(self._channel, self._request, target.project or DEFAULT_PROJECT)
+        switches.finish_switch(self._channel, source.projects)
+        source.projects.record_choice(
+            self._channel, self._request, target.project or DEFAULT_PROJECT
+        )
 
     async def _take_back(self) -> str:
         desk = self._desk
@@ -183,7 +185,7 @@ class ChatCommand:
             *names,
         ]
         try:
-            await self._pool.git.enter_home(self._channel).run(
+            await self._source.git.enter_home(self._channel).run(
                 *command, grant=Grant(readable=files)
             )
         except CommandError as error:

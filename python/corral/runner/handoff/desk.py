@@ -14,8 +14,8 @@ from corral.core.errors import UsageError
 from corral.core.text import printable
 from corral.core.wire.steering import STEER_ID
 from corral.runner.acp.conversation import Conversation
-from corral.runner.acp.pool import Pool
 from corral.runner.acp.session.live_session import Session
+from corral.runner.acp.source import AcpSource
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.workplace import Workplace
 from corral.runner.adapter_versions import find_update
@@ -42,17 +42,16 @@ TITLE_MAX_CHARS = 80
 class Desk:
     """`switching` holds the conversations whose session a chat command is changing."""
 
-    def __init__(self, pool: Pool, source: str, channels: Path, launcher: Launcher) -> None:
-        self.pool = pool
-        self.plan = pool.plan
+    def __init__(self, source: AcpSource, channels: Path, launcher: Launcher) -> None:
         self.source = source
+        self.plan = source.plan
         self.channels = channels
         self.launcher = launcher
         self.started_ms = wall_ms()
-        self.locks = TerminalLocks(channels / f"terminals-{pool.agent}")
+        self.locks = TerminalLocks(channels / f"terminals-{source.agent}")
         self.switching: set[str] = set()
         self.helpers: set[Conversation] = set()  # which only fork a session
-        pool.roster.is_in_terminal = self.locks.is_in_use
+        source.roster.is_in_terminal = self.locks.is_in_use
         for session in self.locks.list_held():  # a terminal outlives the runner
             self.follow_terminal(session)
 
@@ -67,15 +66,15 @@ class Desk:
         is_ours = request.approval == STEER_ID and order.last_command in (HANDOFF, TAKEBACK)
         if request.approval is not None and not is_ours:
             return None  # a terminal waits for the turn that this continues
-        channel = self.pool.find_channel(request.session)
-        switches.finish_switch(channel, self.pool.projects)
+        channel = self.source.find_channel(request.session)
+        switches.finish_switch(channel, self.source.projects)
         with contextlib.suppress(OSError):  # the next message tries again
             self._record_chat(channel, request)
         call = order.only_call
         is_harmless = call and (call.command is TAKEBACK or call.command.is_for_any_sender)
         if not is_harmless and self.find_holder(request):
             return IN_TERMINAL
-        warm = self.pool.find_conversation(request.session)
+        warm = self.source.find_conversation(request.session)
         has_turn = warm is not None and warm.has_turn
         interrupts = order.last_command is HANDOFF and has_turn
         return CHANNEL_BUSY if interrupts or request.session in self.switching else None
@@ -87,7 +86,7 @@ class Desk:
             return request.session
         if not held:
             return None
-        location = self.pool.locate_workplace(request).location
+        location = self.source.locate_workplace(request).location
         if location.branch:  # only a clone has one
             for session, directory in held.items():
                 if directory == location.directory:
@@ -96,25 +95,25 @@ class Desk:
 
     def follow_terminal(self, session: str) -> None:
         """Follow the pull requests that the conversation's terminal opens."""
-        if follower := self.pool.follower:
-            channel = self.pool.find_channel(session)
+        if follower := self.source.follower:
+            channel = self.source.find_channel(session)
             follower.watch_terminal(channel, lambda: session in self.locks.list_held())
 
     def read_chat(self, session: str) -> ChatRecord:
-        fields = self.pool.find_channel(session).read_record(records.CHAT)
+        fields = self.source.find_channel(session).read_record(records.CHAT)
         if chat := switches.parse_record(ChatRecord, fields):
             return chat
         raise UsageError("there is no such conversation")
 
     def locate_chat(self, chat: ChatRecord) -> Workplace:
-        switches.finish_switch(self.pool.find_channel(chat.session), self.pool.projects)
-        return self.pool.locate_workplace(chat.build_request(self.source))
+        switches.finish_switch(self.source.find_channel(chat.session), self.source.projects)
+        return self.source.locate_workplace(chat.build_request(self.source.name))
 
     def find_vendor(self) -> tuple[Vendor, tuple[str, ...]]:
         """Return the agent's vendor, and its command without the adapter's arguments."""
         program = find_handoff_program(self.plan.command)
         if program is None:
-            raise UsageError(f"hand-off needs Claude or Codex, and {self.pool.agent} is neither")
+            raise UsageError(f"hand-off needs Claude or Codex, and {self.source.agent} is neither")
         vendor, command = program
         self._check_version(vendor)
         return vendor, command
@@ -125,7 +124,7 @@ class Desk:
     ) -> AsyncIterator[Session]:
         """Run a process of the agent that only forks a session."""
         helper = Conversation(
-            self.pool.agent,
+            self.source.agent,
             self.plan,
             workplace.channel,
             self.launcher,
@@ -143,13 +142,13 @@ class Desk:
     def locate_folder(self, folder: Path) -> Location:
         if location := self.find_location(folder):
             return location
-        problem = f"{printable(folder)} is not a folder that {self.pool.agent} shares with you"
+        problem = f"{printable(folder)} is not a folder that {self.source.agent} shares with you"
         raise UsageError(problem)
 
     def check_recipient(self, person: str, location: Location) -> None:
         homes = self.launcher.homes
         if homes and not location.project and person != homes.plan.owner:
-            problem = f"only {self.pool.agent}'s owner works in {printable(location.directory)}"
+            problem = f"only {self.source.agent}'s owner works in {printable(location.directory)}"
             raise UsageError(problem, hint="hand off from a shared project, or to the owner")
 
     def find_location(self, folder: Path) -> Location | None:
@@ -232,7 +231,7 @@ class Desk:
 
     def _find_mailbox(self, person: str) -> Channel:
         """Return the holder of a person's offer. No conversation uses this channel."""
-        return self.pool.find_channel(f"{self.pool.agent}\noffer\n{person}")
+        return self.source.find_channel(f"{self.source.agent}\noffer\n{person}")
 
     def _record_chat(self, channel: Channel, request: PrepareRequest) -> None:
         origin = request.origin
@@ -258,14 +257,14 @@ class Desk:
                 return
             raise UsageError(
                 f"the session works in the git worktree {printable(worktree)}, "
-                f"but {self.pool.agent} would work on other files, in {printable(above)}",
+                f"but {self.source.agent} would work on other files, in {printable(above)}",
                 hint="commit the work, and ask in the chat to continue from its branch",
             )
 
     def _check_version(self, vendor: Vendor) -> None:
         search_path = build_search_path(self.plan, self.launcher.directory)
         if hint := find_update(self.plan.command, search_path, vendor.handoff_version_min):
-            problem = f"{self.pool.agent}'s {vendor.program} is too old for a hand-off"
+            problem = f"{self.source.agent}'s {vendor.program} is too old for a hand-off"
             raise UsageError(problem, hint=hint)
 
     def _propose_name(self, folder: Path) -> str:

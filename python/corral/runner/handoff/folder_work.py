@@ -29,7 +29,7 @@ async def build_records(
     vendor, _command = desk.find_vendor()
     files = vendor.list_session_files(Path(offer.root), offer.session_id)
     began = _read_first_time(files[0]) if files else None
-    git = desk.pool.git.enter_home(workplace.channel)
+    git = desk.source.git.enter_home(workplace.channel)
     inherited = await desk_work.build_records(
         git, workplace.channel, workplace.root, workplace.base_branch, began, until_ns
     )

@@ -111,13 +111,13 @@ class DeskHandlers:
         if not desk.locks.is_held_by(chat.session, request["inode"]):
             raise UsageError("the conversation was taken back in its chat")
         workplace = desk.locate_chat(chat)
-        warm = desk.pool.find_conversation(chat.session)
+        warm = desk.source.find_conversation(chat.session)
         if chat.session in desk.switching or (warm and warm.has_turn):
             return {"waits_for": "answer" if warm and warm.question else "turn"}
         launch = self._describe_launch(chat, workplace)  # an error must stop no background work
         if warm:
-            desk.pool.retire(warm, MOVED if warm.late.would_interrupt(exited=False) else "")
-        if desk.pool.roster.has_process(workplace.channel):
+            warm.retire(MOVED if warm.late.would_interrupt(exited=False) else "")
+        if desk.source.roster.has_process(workplace.channel):
             return {"waits_for": "adapter"}
         if self._has_other_branch(workplace):
             await self._keep_own_branch(chat, workplace)
@@ -148,7 +148,7 @@ class DeskHandlers:
             with contextlib.suppress(AgentError, OSError):  # includes the timeout
                 async with (
                     asyncio.timeout(FORK_TIMEOUT_S),
-                    desk.start_helper(workplace, chat.build_request(desk.source)) as session,
+                    desk.start_helper(workplace, chat.build_request(desk.source.name)) as session,
                 ):
                     forked = await session.leave_visited()
         finally:
@@ -165,9 +165,9 @@ class DeskHandlers:
         if not is_usable_folder(workplace.directory):
             hint = "send a message in the chat first; that replaces a removed clone"
             raise UsageError("the conversation's folder is gone", hint=hint)
-        request = chat.build_request(desk.source)
+        request = chat.build_request(desk.source.name)
         plan, launcher = desk.launcher.enter_home(desk.plan, workplace.channel)
-        variables = agent_environment(plan, desk.pool.agent, request, "")
+        variables = agent_environment(plan, desk.source.agent, request, "")
         del variables[TOKEN_VARIABLE]  # the terminal is no run, and outlives the runner
         variables |= workplace.list_variables()
         if desk.plan.shared_memory is not None:

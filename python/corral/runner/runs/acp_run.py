@@ -28,11 +28,11 @@ from corral.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
 from corral.runner.acp.errors import add_progress, allow_retry, explain_missing_program
 from corral.runner.acp.machine import events, waits
 from corral.runner.acp.output import retry_notes
-from corral.runner.acp.pool import Pool
 from corral.runner.acp.questions import open_questions
 from corral.runner.acp.questions.approvals import Permission
 from corral.runner.acp.questions.forms import Form
 from corral.runner.acp.questions.open_questions import Question
+from corral.runner.acp.source import AcpSource
 from corral.runner.projects.clone_requests import NoRoomError
 from corral.runner.protocol.messages import (
     REPLY_OUTCOMES,
@@ -93,19 +93,19 @@ class AcpRun(BaseRun):
 
     def __init__(
         self,
-        pool: Pool,
+        source: AcpSource,
         request: PrepareRequest,
         on_over: Callable[[], None],
         on_progress: Callable[[Progress], None],
     ) -> None:
         super().__init__(on_over)
-        self._pool = pool
-        self._plan = pool.plan
+        self._source = source
+        self._plan = source.plan
         self._request = request
         self._on_progress = on_progress
-        warm = pool.find_conversation(request.session)
+        warm = source.find_conversation(request.session)
         self._own_turns_notice = waits.find_notice(warm.driver.state, request) if warm else None
-        self._conversation = pool.claim(request)
+        self._conversation = source.pool.claim(request)
         # The pool gives no conversation to an answer whose question has been closed.
         self._is_answer = self._conversation is None or self._conversation.question is not None
         self._is_from_corral = False  # the reply has no text of the agent's
@@ -115,7 +115,7 @@ class AcpRun(BaseRun):
         if self._conversation is not None:
             if not self._is_answer:
                 self._conversation.work.clear(erase=True)
-            self._conversation.work.assign(pool.work, request.turn)
+            self._conversation.work.assign(source.work, request.turn)
 
     @property
     def is_answer(self) -> bool:
@@ -134,10 +134,10 @@ class AcpRun(BaseRun):
         self.phase = RunPhase.RUNNING
         if self._conversation is None:
             approval = (self._request.approval or b"").decode(errors="replace")
-            reason = self._pool.unanswered.collect(approval)
+            reason = self._source.unanswered.collect(approval)
             if reason:
-                self._pool.work.move(approval.removesuffix(FORM_SUFFIX), self._request.turn)
-            work = self._pool.work.read(self._request.turn)
+                self._source.work.move(approval.removesuffix(FORM_SUFFIX), self._request.turn)
+            work = self._source.work.read(self._request.turn)
             self._finish(replace(notice(RunOutcome.APPROVAL_EXPIRED, reason), work=work))
         elif self._own_turns_notice is not None:
             self._conversation.work.clear()
@@ -156,7 +156,7 @@ class AcpRun(BaseRun):
             self._conversation.changed.set()
         if self.phase is RunPhase.PREPARED:
             if self._conversation is not None and self._is_answer:
-                self._pool.retire(self._conversation)
+                self._conversation.retire()
             self._finish(notice(RunOutcome.KILLED, note, went=False))
 
     def _finish(self, result: RunResult | None) -> None:
@@ -165,7 +165,7 @@ class AcpRun(BaseRun):
                 self._conversation.late.follow(self._request)
             if self._owes_pushes:  # stored before the result, so that no kill can part them
                 self._conversation.late.post_nothing_for(self._request)
-            self._pool.release(self._conversation)
+            self._conversation.release()
         super()._finish(result)
 
     async def _run(self, conversation: Conversation) -> None:
@@ -173,10 +173,10 @@ class AcpRun(BaseRun):
             conversation.work.clear()
             self._finish(refusal)
             return
-        exceeded = self._pool.limits.watch()
-        self._pool.shown_notes.erase_channel(conversation.workplace.channel)
+        exceeded = self._source.limits.watch()
+        self._source.shown_notes.erase_channel(conversation.workplace.channel)
         if conversation.workplace.location.project in self._plan.forges:
-            self._pool.work.store_session(self._request.turn, self._request.session)
+            self._source.work.store_session(self._request.turn, self._request.session)
         if process := conversation.connection.process:  # a warm process has earlier turns' output
             process.stderr_bytes = 0
             process.stdout.tail = b""
@@ -193,7 +193,7 @@ class AcpRun(BaseRun):
         is_shut_down = self._cause is Cause.STOP and result.outcome == RunOutcome.KILLED
         if is_shut_down:
             of_shutdown = conversation.recorder.history.find_obstacle(
-                self._pool.shutdown, is_sandboxed=conversation.connection.is_sandboxed
+                self._source.shutdown, is_sandboxed=conversation.connection.is_sandboxed
             )
             conversation.work.leave_mark(of_shutdown or obstacle)
         if self._lacks_clone(conversation):
@@ -224,7 +224,7 @@ class AcpRun(BaseRun):
 
     async def _add_pushes(self, conversation: Conversation, result: RunResult) -> RunResult:
         """Add the line about pushes. A stop does not wait for the forge, and ends such a wait."""
-        pushes = self._pool.pushes
+        pushes = self._source.pushes
         if pushes is None:
             return result
         channel = conversation.workplace.channel
@@ -276,7 +276,7 @@ class AcpRun(BaseRun):
             notes = result.heard or transcript.split_notes()[0]
             retry_notes.store_notes(channel, notes, transcript.settings_reply)
         elif result.outcome in REPLY_OUTCOMES or result.heard:
-            self._pool.shown_notes.add(self._request.turn, channel)
+            self._source.shown_notes.add(self._request.turn, channel)
 
     async def _settle_processes(
         self, conversation: Conversation, result: RunResult
@@ -289,25 +289,25 @@ class AcpRun(BaseRun):
         is_cancelled = result.outcome == RunOutcome.KILLED and self._cause is Cause.KILL
         if is_cancelled or result.outcome == RunOutcome.TIMEOUT:
             if not await conversation.cancel():
-                await self._pool.stop(conversation)
+                await conversation.close()
             return conversation.list_leftovers()
         if result.outcome == RunOutcome.AGENT_ERROR:
             conversation.driver.feed(events.ErrorReturned())
             if conversation.closing is None:
                 return [Leftover.KEPT]
-        await self._pool.stop(conversation)
+        await conversation.close()
         return []
 
     async def _stop_at_cap(self, conversation: Conversation) -> list[Leftover]:
         """Stop the task as a person would, with all its background work."""
         has_failed = isinstance(conversation.current.result, AgentError)  # at a refused call
         if not has_failed and not await conversation.cancel():
-            await self._pool.stop(conversation)
+            await conversation.close()
         await conversation.driver.run(events.TurnCapped(conversation.spending.account))
         if has_failed:
             conversation.driver.feed(events.ErrorReturned())
         if conversation.closing is not None:
-            await self._pool.stop(conversation)
+            await conversation.close()
         return conversation.list_leftovers()
 
     def _add_retry_facts(self, conversation: Conversation, result: RunResult) -> RunResult:
@@ -336,7 +336,7 @@ class AcpRun(BaseRun):
         """Return the list of tool calls for a notice. After a question, the list goes on."""
         work = conversation.work
         if conversation.question is not None:
-            work.assign(self._pool.work, conversation.question.id)
+            work.assign(self._source.work, conversation.question.id)
             work.commit()
             return b""
         listed = b"" if result.outcome in REPLY_OUTCOMES else work.commit()
@@ -352,7 +352,7 @@ class AcpRun(BaseRun):
                 return result
             if result := await self._consult_follower(conversation):
                 return result
-            conversation.prompt(self._request, self._pool.wait_for_closing)
+            conversation.prompt(self._request, self._source.roster.wait_for_closing)
             is_retry = bool(self._request.origin.start_by_ms)
             notes = retry_notes.read_notes(conversation.workplace.channel, is_retry=is_retry)
             if is_retry or not self._request.order.has_move:
@@ -382,7 +382,7 @@ class AcpRun(BaseRun):
         channel = conversation.workplace.channel
         try:
             start = await self._consult(
-                self._pool.issues.begin_request(channel, self._request, assignment)
+                self._source.issues.begin_request(channel, self._request, assignment)
             )
         except OSError as error:
             return notice(RunOutcome.START_FAILED, error.strerror or "")
@@ -408,7 +408,7 @@ class AcpRun(BaseRun):
 
     async def _consult_follower(self, conversation: Conversation) -> RunResult | None:
         """Return a result if a follow-up has nothing to do."""
-        follower = self._pool.follower
+        follower = self._source.follower
         if follower is None:
             return None
         if self._request.origin.pull and self._plan.auto_continue:  # nobody is there to retry it
@@ -436,7 +436,7 @@ class AcpRun(BaseRun):
         if request.approval is None:
             return self._show(question, "Please answer by replying to this question.\n\n")
         conversation.current.mark_read(question)
-        if problem := open_questions.apply_answer(pending, request, self._pool.agent):
+        if problem := open_questions.apply_answer(pending, request, self._source.agent):
             return self._show(question, f"{problem}\n\n")
 
         conversation.question = None
@@ -458,7 +458,7 @@ class AcpRun(BaseRun):
         if not form.allowed.done():
             return self._ask(conversation, form, late=late)
         if form.allowed.result():
-            room = self._pool.wait_for_closing
+            room = self._source.roster.wait_for_closing
             await conversation.send_answers(form, self._request, room, late=late)
         elif late:
             return self._reply_without_agent(open_questions.SKIPPED)
@@ -477,7 +477,7 @@ class AcpRun(BaseRun):
         if not pending.has_advice:
             return self._reply_without_agent("Approved." if pending.allowed.result() else "Denied.")
         await asyncio.sleep(DENIAL_SETTLE_S)
-        conversation.prompt(self._request, self._pool.wait_for_closing)
+        conversation.prompt(self._request, self._source.roster.wait_for_closing)
         return None
 
     async def _follow(self, conversation: Conversation) -> RunResult:
@@ -498,7 +498,7 @@ class AcpRun(BaseRun):
         cost_reporter.cancel()
         conversation.secrets.reload()
         if conversation.connection.has_exited:
-            await self._pool.stop(conversation)  # its last response may still be in the pipe
+            await conversation.close()  # its last response may still be in the pipe
         if conversation.current.result == "end_turn" and (forms := questions.list_async()):
             if not self.ending:
                 return self._ask(conversation, forms[0])

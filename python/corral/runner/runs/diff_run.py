@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from corral.core import logs
 from corral.core.wire.attachments import Attachment
 from corral.runner.acp.output.transcript import Transcript
-from corral.runner.acp.pool import Pool
+from corral.runner.acp.source import AcpSource
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.tools.tool_calls import make_fence
 from corral.runner.acp.workplace import Workplace
@@ -49,14 +49,16 @@ _log = logs.get("cowboy.runner")
 class DiffRun(TaskRun):
     """A problem is an ordinary reply, so that it is no failure of the agent's."""
 
-    def __init__(self, pool: Pool, request: PrepareRequest, on_over: Callable[[], None]) -> None:
+    def __init__(
+        self, source: AcpSource, request: PrepareRequest, on_over: Callable[[], None]
+    ) -> None:
         super().__init__(on_over)
-        self._pool = pool
+        self._source = source
         self._request = request
         self._patches = 0
-        self._git = pool.git.enter_home(pool.find_channel(request.session))
-        plan = pool.plan
-        if warm := pool.find_conversation(request.session):
+        self._git = source.git.enter_home(source.find_channel(request.session))
+        plan = source.plan
+        if warm := source.find_conversation(request.session):
             self._secrets = warm.secrets
         else:
             self._secrets = Secrets(
@@ -70,7 +72,7 @@ class DiffRun(TaskRun):
             return
         text, files = self._reply.build_reply()
         result = RunResult(RunOutcome.COMPLETED, text, "", went=True)
-        self._finish(with_attachments(self._pool.plan.output, result, files))
+        self._finish(with_attachments(self._source.plan.output, result, files))
 
     async def _run(self) -> None:
         request = self._request
@@ -89,7 +91,7 @@ class DiffRun(TaskRun):
         except (CommandError, OSError, ValueError) as error:  # the last is for unexpected output
             _log.warning("diff_failed", turn=request.turn, error=type(error).__name__)
             say(f"There is no diff. {_FAILED}")
-            if self._pool.git.is_sandboxed:
+            if self._source.git.is_sandboxed:
                 say(_SANDBOXED)
 
     async def _describe_work(self) -> None:
@@ -175,16 +177,16 @@ class DiffRun(TaskRun):
     def _open_workplace(self) -> Workplace:
         """Return the running agent's workplace, or else one with the stored rules for files."""
         self._secrets.reload()
-        warm = self._pool.find_conversation(self._request.session)
+        warm = self._source.find_conversation(self._request.session)
         if warm is not None and warm.connection.process is not None:
             return warm.workplace
-        workplace = self._pool.locate_workplace(self._request)
+        workplace = self._source.locate_workplace(self._request)
         project = workplace.location.project
-        if project and project not in self._pool.plan.projects:
+        if project and project not in self._source.plan.projects:
             raise RepositoryError("This conversation's project is no longer available.")
-        if change := self._pool.projects.describe_change(workplace.channel, workplace.location):
+        if change := self._source.projects.describe_change(workplace.channel, workplace.location):
             raise RepositoryError(f"Note that {change}.")
-        workplace.restore_rules(self._reply, self._pool.git.list_hidden(workplace.root))
+        workplace.restore_rules(self._reply, self._source.git.list_hidden(workplace.root))
         return workplace
 
     def _add_heading(self, tree: WorkingTree, base: DiffBase) -> None:
@@ -234,7 +236,7 @@ class DiffRun(TaskRun):
                 fence = make_fence(shown, 3)
                 blocks.append(f"{self._quote(part.change.path)}\n{fence}diff\n{shown}\n{fence}")
         preview = "\n\n".join(blocks)
-        room_bytes = self._pool.plan.output.reply_max_bytes - len(self._reply.text) - len("\n\n")
+        room_bytes = self._source.plan.output.reply_max_bytes - len(self._reply.text) - len("\n\n")
         if len(preview.encode()) <= min(room_bytes, PREVIEW_MAX_BYTES):
             self._reply.add_paragraph(preview)
 

@@ -5,7 +5,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from corral.core.wire import issue_pulls, issues, pulls, work
-from corral.runner.acp.pool import Pool
+from corral.runner.acp.source import AcpSource
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
 
@@ -15,25 +15,25 @@ if TYPE_CHECKING:
 
 
 def start_query(
-    pool: Pool,
+    source: AcpSource,
     request: PrepareRequest,
     choose_home: Callable[[], str],
     on_over: Callable[[], None],
 ) -> Run | None:
     """Return None if the message is no query. `choose_home` returns "" if all share one home."""
-    if pool.follower and request.prompt == pulls.QUERY.encode():
+    if source.follower and request.prompt == pulls.QUERY.encode():
         from corral.runner.runs.pulls_run import PullsRun
 
-        return PullsRun(pool.follower, choose_home(), request.origin.room, on_over)
+        return PullsRun(source.follower, choose_home(), request.origin.room, on_over)
     numbers = issues.decode_query(request.prompt.decode(errors="replace"))
     if numbers is not None:
         from corral.runner.runs.issues_run import IssuesRun
 
-        channel = pool.find_channel(request.session)
-        location = pool.projects.locate(channel, request)
-        first = pool.find_channel(location.first_session or request.session)
-        pool.issues.share_home(first, channel.find_place(request.origin.place))
-        report = partial(pool.issues.report, location.project, choose_home(), numbers)
+        channel = source.find_channel(request.session)
+        location = source.projects.locate(channel, request)
+        first = source.find_channel(location.first_session or request.session)
+        source.issues.share_home(first, channel.find_place(request.origin.place))
+        report = partial(source.issues.report, location.project, choose_home(), numbers)
         return IssuesRun(report, on_over)
     pull_query = issue_pulls.decode_query(request.prompt.decode(errors="replace"))
     if pull_query and request.origin.conversations:
@@ -41,13 +41,15 @@ def start_query(
         from corral.runner.runs.issues_run import IssuesRun
 
         channels = [
-            pool.find_channel(session_id(pool.agent, request.source, name.encode()))
+            source.find_channel(session_id(source.agent, request.source, name.encode()))
             for name in request.origin.conversations
         ]
-        return IssuesRun(partial(find_pulls, pool.plan, pool.git, pull_query, channels), on_over)
+        return IssuesRun(
+            partial(find_pulls, source.plan, source.git, pull_query, channels), on_over
+        )
     query = work.decode_query(request.prompt)
     if query is None or not request.origin.conversations:
         return None
     from corral.runner.runs.work_run import WorkRun
 
-    return WorkRun(pool, request, query, on_over)
+    return WorkRun(source, request, query, on_over)

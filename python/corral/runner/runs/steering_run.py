@@ -7,8 +7,8 @@ from corral.core.crashpoints import crashpoint, register
 from corral.runner.acp.content import is_slash_command
 from corral.runner.acp.conversation import Conversation
 from corral.runner.acp.machine.state import Confirming, Preparing, Running
-from corral.runner.acp.pool import Pool
 from corral.runner.acp.session.command_handlers import run_calls
+from corral.runner.acp.source import AcpSource
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunPhase, RunResult
 from corral.runner.replies.outcome import Cause, notice
 from corral.runner.runs.base_run import BaseRun
@@ -26,9 +26,11 @@ _UNCONFIRMED = RunResult(RunOutcome.FAILED, b"This message may not have arrived.
 class SteeringRun(BaseRun):
     """It claims no conversation, starts no process, and never touches a question."""
 
-    def __init__(self, pool: Pool, request: PrepareRequest, on_over: Callable[[], None]) -> None:
+    def __init__(
+        self, source: AcpSource, request: PrepareRequest, on_over: Callable[[], None]
+    ) -> None:
         super().__init__(on_over)
-        self._pool = pool
+        self._source = source
         self._request = request
         self._task: asyncio.Task[None] | None = None
 
@@ -43,7 +45,7 @@ class SteeringRun(BaseRun):
         self._finish(notice(RunOutcome.KILLED, note, went=self._task is not None))
 
     async def _run(self) -> None:
-        conversation = self._pool.find_conversation(self._request.session)
+        conversation = self._source.find_conversation(self._request.session)
         if conversation is None:
             self._finish(notice(RunOutcome.NOT_STEERED, "no turn is running"))
             return

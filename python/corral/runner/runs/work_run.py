@@ -10,7 +10,7 @@ from corral.core.wire.work import Action, Entry, Fate, Query
 from corral.runner.acp.conversation import Conversation
 from corral.runner.acp.machine import events, stops
 from corral.runner.acp.machine.items import Item
-from corral.runner.acp.pool import Pool
+from corral.runner.acp.source import AcpSource
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
 from corral.runner.replies.outcome import notice
 from corral.runner.runs.base_run import TaskRun
@@ -22,23 +22,23 @@ class WorkRun(TaskRun):
     """It claims no conversation, and starts no process."""
 
     def __init__(
-        self, pool: Pool, request: PrepareRequest, query: Query, on_over: Callable[[], None]
+        self, source: AcpSource, request: PrepareRequest, query: Query, on_over: Callable[[], None]
     ) -> None:
         super().__init__(on_over)
-        self._pool = pool
+        self._source = source
         self._request = request
         self._query = query
         self._report: list[Entry] | None = None
 
     async def _run(self) -> None:
-        if self._pool.follower and self._request.origin.task:  # it is stopped, or gets no retry
-            self._pool.follower.release_holds(self._request.origin.task)
+        if self._source.follower and self._request.origin.task:  # it is stopped, or gets no retry
+            self._source.follower.release_holds(self._request.origin.task)
         names = [name.encode() for name in self._request.origin.conversations]
-        if self._pool.follower and self._query.has_lost_access:
-            self._pool.follower.end_following(self._request.sender or b"", names)
+        if self._source.follower and self._query.has_lost_access:
+            self._source.follower.end_following(self._request.sender or b"", names)
         reports = [
             self._handle(conversation, names.index(conversation.channel_name))
-            for conversation in self._pool.list_open()
+            for conversation in self._source.list_open()
             if conversation.channel_name in names
         ]
         # A cancelled run must not leave a stop half done.

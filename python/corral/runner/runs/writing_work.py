@@ -8,7 +8,7 @@ from corral.runner.acp.agent_control import list_processes
 from corral.runner.acp.conversation import Conversation
 from corral.runner.acp.machine import events
 from corral.runner.acp.machine.items import Command
-from corral.runner.acp.pool import Pool
+from corral.runner.acp.source import AcpSource
 from corral.runner.disk.writers import Work
 from corral.runner.protocol.messages import RunPhase
 from corral.runner.runs.acp_run import AcpRun
@@ -92,9 +92,9 @@ class AgentWork:
                     processes.kill(process)
 
 
-def list_work(pool: Pool, runs: Iterable[AcpRun]) -> Iterator[Work]:
+def list_work(source: AcpSource, runs: Iterable[AcpRun]) -> Iterator[Work]:
     """Yield nothing for an idle agent."""
-    for conversation in pool.list_open():
+    for conversation in source.list_open():
         state = conversation.driver.state
         commands = [item for item in state.background if isinstance(item, Command)]
         background = tuple(filter(_is_alive, commands))

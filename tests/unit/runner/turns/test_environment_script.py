@@ -154,7 +154,7 @@ async def test_its_server_is_no_work_of_the_agent_and_ends_with_it(runner, is_sa
     server = "read <ask; echo log; setsid sleep 600 & echo served >reply; wait"
     script = await start(runner, f"mkfifo ask reply; flock lock bash -c '{server}' &")
     assert (await runner.say("sh echo >ask; cat reply")).endswith("served")
-    (conversation,) = runner._starter._pools["a2a"].list_open()
+    (conversation,) = runner._starter._acp_sources["a2a"].list_open()
     assert not conversation.processes.has_commands()
     await runner.say("sh sleep 600 >/dev/null &")
     assert conversation.processes.has_commands()

@@ -104,7 +104,7 @@ async def test_a_chat_leaves_its_home_when_somebody_joins(runner, sandbox, tmp_p
     assert await runner.say("sh echo secret | tee ~/word word", **message("ada")) == "secret"
     joined = message("bob", "ada", room="ada")
     assert (await runner.prepare("hello", **joined)).reason == CHANNEL_BUSY
-    await runner._starter._pools["a2a"].wait_for_closing()
+    await runner._starter._acp_sources["a2a"].roster.wait_for_closing()
     reply = await runner.say("sh cat ~/word word 2>&1", **joined)
     assert reply.count("No such file") == 2
     assert "moved to another home" in reply

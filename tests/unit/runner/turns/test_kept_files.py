@@ -11,7 +11,7 @@ import pytest
 
 from corral.core.wire.chats import Chat
 from corral.local.servers.wait import until_true
-from corral.runner.acp import pool
+from corral.runner.acp.source import AcpSource
 from corral.runner.projects.kept_files import archives, selection, store
 from corral.runner.protocol.names import session_id
 from corral.runner.storage import records
@@ -273,9 +273,9 @@ async def test_a_damaged_archive_does_not_stop_its_chat(shop):
 @ci
 async def test_single_runs_and_ended_pull_requests_make_room_first(shop, runner, monkeypatch):
     follower = SimpleNamespace(is_followed=lambda _, branch: branch == "open")
-    judge = pool.Pool._is_expendable
+    judge = AcpSource._is_expendable
     monkeypatch.setattr(
-        pool.Pool,
+        AcpSource,
         "_is_expendable",
         lambda self, *arguments: judge(
             SimpleNamespace(follower=follower, retention=self.retention), *arguments

@@ -265,7 +265,7 @@ async def test_a_cap_does_not_wait_for_the_forge(runner, slow_forge, monkeypatch
     monkeypatch.setattr(Spending, "describe_stop", lambda _self: capped)
     await push_in_turn(runner, PUSHED, OPENED)
     monkeypatch.setattr(Spending, "must_stop", True)
-    runner._starter._pools["a2a"].find_conversation(SESSION).changed.set()
+    runner._starter._acp_sources["a2a"].find_conversation(SESSION).changed.set()
     failure = (await runner.wait_for(Finished)).result.failure
     assert (failure.kind, failure.pushes) == (Kind.TASK_CAP, LOGGED_LINE)
 
