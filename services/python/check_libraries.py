@@ -104,6 +104,15 @@ def check_markdown_it_py() -> None:
         assert part in html, html
 
 
+def check_msgspec() -> None:
+    from corral.core import codec
+    from corral.runner.protocol.messages import Progress
+
+    progress = Progress("turn", 1, b"\xff", b"", phase="\udcff")
+    assert codec.convert(codec.parse(codec.encode(progress)), Progress) == progress
+    assert codec.convert_or_none({"turn": 1}, Progress) is None
+
+
 def check_prometheus_client() -> None:
     from corral.core.metrics import Metrics
 
