@@ -2,8 +2,8 @@
 
 from collections.abc import Awaitable, Callable
 
+from corral.bridge.a2a.queries import Queries
 from corral.bridge.intake.background.notices import WorkNotices
-from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.command_replies import AgentProfile
 from corral.bridge.intake.issue_command import IssueCommand
 from corral.bridge.intake.pull_overview import PullOverview

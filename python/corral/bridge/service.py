@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 from aiohttp import web
 
 from corral.bridge import ids, periodic
+from corral.bridge.a2a.agent_cards import AgentCards
 from corral.bridge.a2a.agents import HttpAgents
+from corral.bridge.a2a.queries import Queries
 from corral.bridge.account.ownership import Ownership
 from corral.bridge.account.service import AccountIntake, locate_homeserver, record_accounts
 from corral.bridge.account.session import Account, open_accounts
@@ -27,8 +29,6 @@ from corral.bridge.appservice.name_refresh import NameRefresh
 from corral.bridge.errors import LedgerError
 from corral.bridge.intake import catchup, events
 from corral.bridge.intake.addressing import Addressing
-from corral.bridge.intake.agent_cards import AgentCards
-from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.catchup import CatchUp
 from corral.bridge.intake.invites import InviteHandler
 from corral.bridge.intake.lookups import Lookups

@@ -2,8 +2,8 @@
 
 import pytest
 
+from corral.bridge.a2a.queries import Work
 from corral.bridge.intake.background import rules, texts
-from corral.bridge.intake.background.queries import Work
 from corral.bridge.intake.background.rules import Speaker
 from corral.bridge.ledger.background import Conversation
 from corral.core.wire import work

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final
 
+from corral.bridge.a2a.agent_cards import AgentCards
+from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import keywords
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
@@ -25,8 +27,6 @@ from corral.bridge.incoming import (
     RoomNotice,
 )
 from corral.bridge.intake import edits, events, mentions, pipeline, recipients, task_messages
-from corral.bridge.intake.agent_cards import AgentCards
-from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.events import CANCEL_WORD, Users
 from corral.bridge.intake.facts import Batch, age_s
 from corral.bridge.intake.lookups import Lookups

@@ -9,12 +9,12 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from corral.bridge import wait_causes
+from corral.bridge.a2a.agent_cards import AgentCards
 from corral.bridge.chat.help_text import format_help
 from corral.bridge.context_keys import find_task
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.intake import issue_lists
-from corral.bridge.intake.agent_cards import AgentCards
 from corral.bridge.intake.homes import list_same_home
 from corral.bridge.ledger import issue_commands
 from corral.bridge.ledger.database import Ledger

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from corral.bridge.a2a.agent_cards import AgentCards
+from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import keywords, stop_phrases
 from corral.bridge.chat.room_text import RoomText, read_room_text
 from corral.bridge.context_keys import find_task
 from corral.bridge.incoming import Classified, Mention, NoticeKind, RoomNotice
 from corral.bridge.intake import quotes, visibility
-from corral.bridge.intake.agent_cards import AgentCards
-from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.events import Message
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.mentions import Ghosts

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from corral.bridge import crashpoints, ports
 from corral.bridge.a2a import content
+from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import issue_replies
 from corral.bridge.chat.issue_arguments import Arguments, parse_command
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch
-from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.homes import list_same_home
 from corral.bridge.ledger import issues, unprompted
 from corral.bridge.ledger.issue_commands import SQL

@@ -13,10 +13,10 @@ from functools import partial
 from typing import Any, Final
 
 from corral.bridge import crashpoints, periodic
+from corral.bridge.a2a.agent_cards import AgentCards
 from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.incoming import SIDE_NOTES, NoticeKind
 from corral.bridge.intake import command_replies, named_messages
-from corral.bridge.intake.agent_cards import AgentCards
 from corral.bridge.intake.background import notices as work_notices
 from corral.bridge.intake.background.notices import WorkNotices
 from corral.bridge.intake.command_replies import AgentProfile, Invocation

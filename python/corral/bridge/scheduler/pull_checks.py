@@ -14,7 +14,7 @@ from typing import Final
 
 from corral.bridge import periodic, ports
 from corral.bridge.a2a import content
-from corral.bridge.intake.background.queries import Queries
+from corral.bridge.a2a.queries import Queries
 from corral.bridge.ledger import pull_checks
 from corral.bridge.ledger.issues import IssueTask
 from corral.core.ids import new_uuid

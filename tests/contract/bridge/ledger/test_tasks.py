@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
+from corral.bridge.a2a import queries
 from corral.bridge.intake import room_notices
-from corral.bridge.intake.background import queries
 from corral.bridge.ledger import admin, background, conversations, dependents, explanations
 from corral.bridge.worker import steering
 from corral.core.clock import wall_ms

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral.bridge import crashpoints
+from corral.bridge.a2a.queries import Queries, Report, Work
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.intake.background import rules, texts
-from corral.bridge.intake.background.queries import Queries, Report, Work
 from corral.bridge.intake.background.rules import Speaker
 from corral.bridge.intake.command_replies import NO_REQUESTS
 from corral.bridge.intake.visibility import sent_ms

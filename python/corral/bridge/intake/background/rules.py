@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from corral.bridge.a2a.queries import Work
 from corral.bridge.context_keys import ContextKey
-from corral.bridge.intake.background.queries import Work
 
 
 class Speaker(NamedTuple):

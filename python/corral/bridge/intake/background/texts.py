@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from corral.bridge.intake.background.queries import Work
+from corral.bridge.a2a.queries import Work
 from corral.core.text import fit_code_span
 from corral.core.wire.work import Fate, WorkKind
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from corral.bridge import ports
 from corral.bridge.a2a import content
-from corral.bridge.intake.agent_cards import AgentCards
+from corral.bridge.a2a.agent_cards import AgentCards
 from corral.bridge.ledger import background
 from corral.bridge.ledger.background import Conversation
 from corral.bridge.ledger.database import Ledger
