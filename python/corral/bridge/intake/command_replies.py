@@ -15,7 +15,6 @@ from corral.bridge.context_keys import find_task
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.intake import issue_lists
-from corral.bridge.intake.homes import list_same_home
 from corral.bridge.ledger import issue_commands
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issues import IssueTask
@@ -23,6 +22,7 @@ from corral.bridge.ledger.schedules.edits import COMMAND_EDITED
 from corral.bridge.ledger.waits import Waits
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.matrix.homes import list_same_home
 from corral.bridge.matrix.messages import NOTICES
 from corral.bridge.ports import Problem
 from corral.core.chat import commands

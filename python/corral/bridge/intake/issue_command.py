@@ -17,13 +17,13 @@ from corral.bridge.chat import issue_replies
 from corral.bridge.chat.issue_arguments import Arguments, parse_command
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch
-from corral.bridge.intake.homes import list_same_home
 from corral.bridge.ledger import issues, unprompted
 from corral.bridge.ledger.issue_commands import SQL
 from corral.bridge.ledger.issues import Acceptance, IssueRequest
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.chats import describe_room, identify_place
 from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.matrix.homes import list_same_home
 from corral.core.crashpoints import crashpoint
 from corral.core.ids import hex_id
 from corral.core.wire import issues as wire
