@@ -5,7 +5,7 @@ import sys
 import pytest
 import pytest_asyncio
 
-from corral.bridge.ledger import label_events
+from corral.bridge.issues import label_events
 from corral.gateway.crashpoints import LATE
 from corral.local.servers.wait import until_async, until_true
 from corral.local.stack.bridge import BRIDGE, SERVER_NAME

@@ -36,6 +36,9 @@ from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.intake.room_notices import RoomNotices
 from corral.bridge.intake.timed_retries import admit_retry, read_request
+from corral.bridge.issues.label_owners import LabelOwners
+from corral.bridge.issues.pull_search import PullChecker
+from corral.bridge.issues.scheduler import IssueScheduler
 from corral.bridge.ledger import automatic_retries, conversations, declared, restores
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import (
@@ -60,17 +63,14 @@ from corral.bridge.notice_setup import build_notices, make_power_check
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
 from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.declared import DeclaredSchedules
-from corral.bridge.scheduler.issues import IssueScheduler
 from corral.bridge.scheduler.left_chats import LeftChats
 from corral.bridge.scheduler.loop import Scheduler
-from corral.bridge.scheduler.pull_checks import PullChecker
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks.deliveries import load_hooks
 from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.bridge.worker.homeserver import Homeserver
-from corral.bridge.worker.label_owners import LabelOwners
 from corral.bridge.worker.late_output import LateWatcher
 from corral.bridge.worker_options import agent_targets, job_policy
 from corral.core import logs

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.bridge.chat.issue_arguments import TOO_MANY, USAGE, parse_command
+from corral.bridge.issues.arguments import TOO_MANY, USAGE, parse_command
 from corral.core.chat.spelling import correct_spelling
 
 SHOP = "https://forge.example:3000/team/shop"

@@ -14,7 +14,7 @@ from corral.bridge.chat.help_text import format_help
 from corral.bridge.context_keys import find_task
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.intake import issue_lists
+from corral.bridge.issues import lists
 from corral.bridge.ledger import issue_commands
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issues import IssueTask
@@ -141,7 +141,7 @@ async def _list_agents(call: Invocation) -> str | Problem:
 async def _list_requests(call: Invocation) -> str:
     jobs = await call.waits.list_room(call.ledger, call.room_id)
     tasks = await call.ledger.fetch(issue_commands.SQL["list_waiting"], call.room_id)
-    waiting = issue_lists.format_waiting([task["number"] for task in tasks])
+    waiting = lists.format_waiting([task["number"] for task in tasks])
     if waiting and not jobs:
         return waiting
     return join_paragraphs(format_status(jobs, call.agents), waiting)
@@ -151,7 +151,7 @@ async def _list_issue_tasks(call: Invocation) -> str:
     rows = await call.ledger.fetch(issue_commands.SQL["list"], call.room_id, call.sender)
     home = await list_same_home(call.directory, call.room_id, {row["room_id"] for row in rows})
     listed = [
-        issue_lists.ListedTask(
+        lists.ListedTask(
             task=IssueTask.of(row),
             asks=row["asks"],
             cost=row["cost"],
@@ -163,7 +163,7 @@ async def _list_issue_tasks(call: Invocation) -> str:
         and not call.policy.access_refusal(call.sender, call.room_id, row["ghost"])
     ]
     names = {key: agent.name for key, agent in call.agents.items()}
-    return issue_lists.format_overview(listed, names, datetime.now(UTC), call.time_zone)
+    return lists.format_overview(listed, names, datetime.now(UTC), call.time_zone)
 
 
 async def _welcome(call: Invocation) -> str | None:

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.chat import issue_arguments, issue_replies, keywords, stop_phrases
+from corral.bridge.chat import issue_replies, keywords, stop_phrases
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
     ANSWERED_BY,
@@ -43,6 +43,7 @@ from corral.bridge.intake import (
 from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.intents import Answer, Command, Request, Stop
 from corral.bridge.intake.recipients import Recipient, Via
+from corral.bridge.issues import arguments as issue_arguments
 from corral.bridge.ledger.schedules import commands as schedule_commands
 from corral.bridge.ledger.schedules.commands import is_creation
 from corral.core.chat import commands

@@ -20,9 +20,9 @@ from corral.bridge.intake import command_replies, named_messages
 from corral.bridge.intake.background import notices as work_notices
 from corral.bridge.intake.background.notices import WorkNotices
 from corral.bridge.intake.command_replies import AgentProfile, Invocation
-from corral.bridge.intake.issue_command import IssueCommand
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.pull_overview import PullOverview
+from corral.bridge.issues.command import IssueCommand
 from corral.bridge.ledger import issue_commands, offers, pull_stops, steering
 from corral.bridge.ledger.conversations import SQL, Conversations
 from corral.bridge.ledger.database import Ledger

@@ -5,7 +5,7 @@
                 │  └────────┘         └─▶ running, by a person's `!retry`
                 └─▶ ended: stopped, withdrawn or expired
 
-`scheduler.issues` starts a task, and ends it once it has no open job. One that has found no clone,
+`issues.scheduler` starts a task, and ends it once it has no open job. One that has found no clone,
 no forge or no budget waits again. So does one whose turn a budget has stopped: it is *paused*, and
 its next start continues its conversation. An agent has at most one open task for an issue.
 

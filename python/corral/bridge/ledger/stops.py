@@ -1,7 +1,7 @@
 """Apply the stops that name a task or everything, in the admission's transaction, and word them.
 
 `admission_plan` cancels single requests. A trigger records the stops that cancel a job, and
-`scheduler.issues` ends the task of a cancelled job.
+`issues.scheduler` ends the task of a cancelled job.
 """
 
 from collections.abc import Sequence

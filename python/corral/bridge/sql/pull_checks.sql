@@ -1,4 +1,4 @@
--- Asking the forge for issue tasks' pull requests. See corral/bridge/scheduler/pull_checks.py.
+-- Asking the forge for issue tasks' pull requests. See corral/bridge/issues/pull_search.py.
 
 -- name: mark_due
 -- Mark the ended tasks of agent $1 that may have a pull request of which the ledger knows nothing:

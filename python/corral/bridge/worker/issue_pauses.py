@@ -1,4 +1,4 @@
-"""Pause an issue task whose work a budget has stopped. `scheduler.issues` starts it again.
+"""Pause an issue task whose work a budget has stopped. `issues.scheduler` starts it again.
 
 The task's row is marked before its job gets the notice as its result. After a kill in between, the
 job's next worker finds the same stop and repeats both.

@@ -7,13 +7,14 @@ from typing import Final
 from corral.bridge import crashpoints, periodic, ports
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import background, label_events, late
+from corral.bridge.issues import label_events
+from corral.bridge.issues.label_events import OwnersChat
+from corral.bridge.issues.label_owners import LabelOwners
+from corral.bridge.ledger import background, late
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.label_events import OwnersChat
 from corral.bridge.ledger.late import SQL, Result
 from corral.bridge.ledger.metrics import JobMetrics
-from corral.bridge.worker.label_owners import LabelOwners
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint

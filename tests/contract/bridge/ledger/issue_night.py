@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from corral.bridge import crashpoints as points
 from corral.bridge import ids, ports
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import label_events
+from corral.bridge.issues import label_events
 from corral.bridge.ledger.issues import Ending
 from corral.bridge.origins import Origin
 from corral.core.chat.commands import AgentKind

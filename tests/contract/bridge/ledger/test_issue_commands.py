@@ -6,8 +6,9 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
-from corral.bridge.chat import issue_arguments
-from corral.bridge.intake import issue_command, issue_lists, room_notices
+from corral.bridge.intake import room_notices
+from corral.bridge.issues import arguments, lists
+from corral.bridge.issues import command as issue_command
 from corral.bridge.ledger import admin, explanations, issues, listing
 from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind
@@ -145,7 +146,7 @@ async def test_stopping_everything_drops_a_command_that_has_no_reply_yet(chat, r
 async def test_a_command_that_cannot_run_says_why(chat, runner, monkeypatch):
     await chat.start()
     assert "`!issue 12 15`" in await runner.ask("!help")
-    assert await runner.ask("!issue 12 add tests") == issue_arguments.USAGE
+    assert await runner.ask("!issue 12 add tests") == arguments.USAGE
     runner.refusal = "Choose a project first."
     assert await runner.ask("!issue 12") == runner.refusal
     monkeypatch.setattr(issue_command, "ANNOUNCE_AFTER_S", 0)
@@ -187,7 +188,7 @@ async def test_the_listings_know_tasks_by_their_issue(chat, runner):
         "Total cost: $7.00.",
     ]
     assert await runner.ask("!issues", room=other) == overview
-    assert await runner.ask("!issues", room=ROOM) == issue_lists.NO_TASKS
+    assert await runner.ask("!issues", room=ROOM) == lists.NO_TASKS
     await chat.ledger.execute("UPDATE bridge_task_costs SET is_guess = true")
     guessed = await runner.ask("!issues")
     assert "(cost: $3.00, a guess)" in guessed

@@ -9,9 +9,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from corral.bridge.crashpoints import PREPARED
-from corral.bridge.intake import issue_command, room_notices
-from corral.bridge.ledger import issue_endings, issues
-from corral.bridge.scheduler import issues as scheduler
+from corral.bridge.intake import room_notices
+from corral.bridge.issues import command, endings, scheduler
+from corral.bridge.ledger import issues
 from corral.bridge.scheduler import loop
 from corral.bridge.worker import follow_ups, poll, submit
 from corral.core import crashpoints
@@ -28,7 +28,7 @@ def _hurry(monkeypatch):
     for module in (loop, room_notices, scheduler):
         monkeypatch.setattr(module, "INTERVAL_S", 0.05)
     monkeypatch.setattr(scheduler, "RUNNING_INTERVAL_S", 0.02)
-    monkeypatch.setattr(issue_command, "RETRY_S", 0.02)
+    monkeypatch.setattr(command, "RETRY_S", 0.02)
     monkeypatch.setattr(poll, "INPUT_POLL_MIN_S", 0.05)
     yield
     crashpoints.disarm()
@@ -84,15 +84,15 @@ def lose_a_task(monkeypatch):
 
 
 def run_tasks_twice(monkeypatch):
-    settle = issue_endings._settle_task
+    settle = endings._settle_task
 
     async def start_again(connection, row):
         if row["starts"] == 1 and not row["is_stopped"]:
-            await connection.execute(issue_endings.SQL["wait_again"], row["task_id"], None)
+            await connection.execute(endings.SQL["wait_again"], row["task_id"], None)
         else:
             await settle(connection, row)
 
-    monkeypatch.setattr(issue_endings, "_settle_task", start_again)
+    monkeypatch.setattr(endings, "_settle_task", start_again)
 
 
 def spare_waiting_tasks(monkeypatch):

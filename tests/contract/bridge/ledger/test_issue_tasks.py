@@ -7,11 +7,11 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.intake import room_notices
+from corral.bridge.issues import pull_search, scheduler
 from corral.bridge.ledger import issue_texts, issues, restores, unprompted
 from corral.bridge.ledger.issue_runs import Load
 from corral.bridge.ledger.issues import Acceptance, Ending, IssueRequest
-from corral.bridge.scheduler import issues as scheduler
-from corral.bridge.scheduler import loop, pull_checks
+from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind
 from corral.core.wire import issue_pulls
 from corral.core.wire.costs import TaskCost
@@ -165,7 +165,7 @@ async def test_each_issue_has_one_quiet_result_and_all_have_one_summary(chat, ba
 async def test_after_a_restore_only_the_forge_proves_that_there_is_no_pull_request(
     chat, backlog, monkeypatch
 ):
-    monkeypatch.setattr(pull_checks, "RETRY_S", 0)
+    monkeypatch.setattr(pull_search, "RETRY_S", 0)
     backlog.scripts = {1: FOREVER, 2: FOREVER, 3: FOREVER, 4: Obstacle.HAS_PULL}
     backlog.on_forge = {1: 101, 2: 0, 3: None, 4: 104}
     backlog.set_processes(4)
@@ -196,7 +196,7 @@ async def test_a_lost_result_stays_unknown_if_the_agent_is_offline(chat, backlog
     async def lose_task(_agent, _task_id):
         return ports.TaskGone("a2a_task_not_found")
 
-    monkeypatch.setattr(pull_checks, "TIMEOUT_S", 0.05)
+    monkeypatch.setattr(pull_search, "TIMEOUT_S", 0.05)
     backlog.scripts = {1: FOREVER, 2: FOREVER}
     backlog.is_searching = False
     chat.agent.get = lose_task

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from corral.bridge.ledger import issue_endings
+from corral.bridge.issues import endings
 from corral.core.wire.issues import Obstacle
 from corral.core.wire.pulls import EventKind
 from tests.contract.bridge.ledger.chat import CAROL, DIRECT
@@ -210,7 +210,7 @@ async def test_a_stop_between_two_starts_is_final(chat, backlog, monkeypatch):
     backlog.scripts[1] = Obstacle.NO_CLONE
     await chat.start(**SETTINGS)
     with monkeypatch.context() as patch:
-        patch.setattr(issue_endings, "settle_tasks", AsyncMock())
+        patch.setattr(endings, "settle_tasks", AsyncMock())
         await backlog.accept(1)
         await chat.wait_for_row("SELECT count(terminal_at) = 1 FROM bridge_delegations")
         await chat.write("!stop all", room=DIRECT)

@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from corral.bridge.issues.label_events import OwnersChat
 from corral.bridge.ledger.background import AccessCheck
-from corral.bridge.ledger.label_events import OwnersChat
 from corral.bridge.ports import Forbidden, Problem
 from corral.core.wire.issues import LabelEvent, LabelKind
 

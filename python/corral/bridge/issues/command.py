@@ -14,9 +14,9 @@ from corral.bridge import crashpoints, ports
 from corral.bridge.a2a import content
 from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import issue_replies
-from corral.bridge.chat.issue_arguments import Arguments, parse_command
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch
+from corral.bridge.issues.arguments import Arguments, parse_command
 from corral.bridge.ledger import issues, unprompted
 from corral.bridge.ledger.issue_commands import SQL
 from corral.bridge.ledger.issues import Acceptance, IssueRequest

@@ -15,7 +15,8 @@ from corral.bridge import crashpoints, periodic, ports
 from corral.bridge.budgets import Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin
-from corral.bridge.ledger import budgets, issue_endings, issue_texts, unprompted
+from corral.bridge.issues import endings
+from corral.bridge.ledger import budgets, issue_texts, unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_runs import (
     BUDGET,
@@ -57,7 +58,7 @@ class IssueScheduler:
 
     async def tick(self) -> float | None:
         """Advance each agent's tasks, and return the time until the next pass if it is sooner."""
-        rows = await self.ledger.fetch(SQL["peek"], issue_endings.WAIT_MAX)
+        rows = await self.ledger.fetch(SQL["peek"], endings.WAIT_MAX)
         passes = [periodic.run_and_log_errors(partial(self._advance, row)) for row in rows]
         await asyncio.gather(*passes)
         return RUNNING_INTERVAL_S if any(row["has_running"] for row in rows) else None
@@ -66,7 +67,7 @@ class IssueScheduler:
         ghost = backlog["ghost"]
         if backlog["needs_settling"]:
             async with unprompted.open_locked(self.ledger) as connection:
-                await issue_endings.settle_tasks(connection, ghost)
+                await endings.settle_tasks(connection, ghost)
                 crashpoint(crashpoints.ISSUE_END_WRITTEN)
             crashpoint(crashpoints.ISSUE_ENDED)
             self.noticed()
@@ -137,7 +138,7 @@ class IssueScheduler:
             await connection.execute(SQL["extend_pause"], task.task_id, BUDGET_RETRY, reset)
         else:
             note = limits.describe_reset(now)
-            await issue_endings.hold_back(connection, task, BUDGET, BUDGET_RETRY, note)
+            await endings.hold_back(connection, task, BUDGET, BUDGET_RETRY, note)
 
 
 def _build_job(task: IssueTask) -> UnpromptedJob:

@@ -1,0 +1,1 @@
+"""Issue tasks."""
