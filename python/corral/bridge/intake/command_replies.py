@@ -15,9 +15,9 @@ from corral.bridge.context_keys import find_task
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.issues import lists
-from corral.bridge.ledger import issue_commands
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.issues import IssueTask
+from corral.bridge.ledger.issue_tasks import issue_commands
+from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.bridge.ledger.schedules.edits import COMMAND_EDITED
 from corral.bridge.ledger.waits import Waits
 from corral.bridge.limits import Policy

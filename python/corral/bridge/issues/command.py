@@ -1,6 +1,6 @@
 """`!issue`: ask the agent's runner about the issues, and accept a task for each that can have one.
 
-It runs when its room notice is due, and again after a kill. `ledger.issue_commands` stores it.
+It runs when its room notice is due, and again after a kill. `ledger.issue_tasks.issue_commands` stores it.
 """
 
 import asyncio
@@ -17,9 +17,10 @@ from corral.bridge.chat import issue_replies
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch
 from corral.bridge.issues.arguments import Arguments, parse_command
-from corral.bridge.ledger import issues, unprompted
-from corral.bridge.ledger.issue_commands import SQL
-from corral.bridge.ledger.issues import Acceptance, IssueRequest
+from corral.bridge.ledger import unprompted
+from corral.bridge.ledger.issue_tasks import issues
+from corral.bridge.ledger.issue_tasks.issue_commands import SQL
+from corral.bridge.ledger.issue_tasks.issues import Acceptance, IssueRequest
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.chats import describe_room, identify_place
 from corral.bridge.matrix.directory import Room, RoomDirectory

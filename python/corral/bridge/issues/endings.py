@@ -12,9 +12,9 @@ from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RETRYABLE, Reason
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger import issue_texts, issues, pull_checks
-from corral.bridge.ledger.issue_runs import OBSTACLE_PREFIX, PASSING_OBSTACLES, SQL
-from corral.bridge.ledger.issues import Ending, IssueTask
+from corral.bridge.ledger.issue_tasks import issue_texts, issues, pull_checks
+from corral.bridge.ledger.issue_tasks.issue_runs import OBSTACLE_PREFIX, PASSING_OBSTACLES, SQL
+from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
 from corral.core.failures.kinds import Kind
 from corral.core.wire.costs import format_cost
 

@@ -7,8 +7,8 @@ from enum import IntEnum, auto
 from typing import Final
 
 from corral.bridge.domain import Reason
-from corral.bridge.ledger import issue_texts
-from corral.bridge.ledger.issues import Ending, IssueTask, TaskState
+from corral.bridge.ledger.issue_tasks import issue_texts
+from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask, TaskState
 from corral.core.text import fit_code_span, join_paragraphs
 from corral.core.wire.costs import format_cost
 from corral.core.wire.issues import Obstacle

@@ -15,8 +15,8 @@ from typing import Final
 from corral.bridge import periodic, ports
 from corral.bridge.a2a import content
 from corral.bridge.a2a.queries import Queries
-from corral.bridge.ledger import pull_checks
-from corral.bridge.ledger.issues import IssueTask
+from corral.bridge.ledger.issue_tasks import pull_checks
+from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.core.ids import new_uuid
 from corral.core.wire import issue_pulls
 from corral.core.wire.chats import CONVERSATIONS_MAX, Chat

@@ -16,14 +16,15 @@ from corral.bridge.budgets import Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.issues import endings
-from corral.bridge.ledger import budgets, issue_texts, unprompted
+from corral.bridge.ledger import budgets, unprompted
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.issue_runs import (
+from corral.bridge.ledger.issue_tasks import issue_texts
+from corral.bridge.ledger.issue_tasks.issue_runs import (
     BUDGET,
     SQL,
     read_load,
 )
-from corral.bridge.ledger.issues import IssueTask
+from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
 from corral.core.crashpoints import crashpoint
 

@@ -23,8 +23,6 @@ from corral.bridge.ledger import (
     automatic_retries,
     background,
     dependents,
-    issue_commands,
-    issues,
     kinds,
     pull_stops,
     steering,
@@ -32,6 +30,7 @@ from corral.bridge.ledger import (
 )
 from corral.bridge.ledger.admission_plan import NewJob, Plan
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.issue_tasks import issue_commands, issues
 from corral.bridge.ledger.schedules import commands, edits, retries, store
 from corral.core.chat.grammar import Kind
 from corral.core.sqlfiles import load_sql

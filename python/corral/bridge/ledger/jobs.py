@@ -121,7 +121,9 @@ class Job:
     pull_notice: str | None = None
     rings: bool = False
     audience: Sequence[str] = ()
-    issue: str | None = None  # the task in whose conversation it runs; see `ledger.issues`
+    issue: str | None = (
+        None  # the task in whose conversation it runs; see `ledger.issue_tasks.issues`
+    )
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> Job:

@@ -1,4 +1,4 @@
--- `!issue` and `!issues`. See corral/bridge/ledger/issue_commands.py.
+-- `!issue` and `!issues`. See corral/bridge/ledger/issue_tasks/issue_commands.py.
 
 -- name: store
 UPDATE bridge_room_notices SET command = $2, plain = $3, command_age_s = $4 WHERE notice_id = $1;

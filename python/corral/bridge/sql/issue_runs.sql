@@ -1,4 +1,4 @@
--- How issue tasks start, wait and end. corral/bridge/ledger/issues.py has their states.
+-- How issue tasks start, wait and end. corral/bridge/ledger/issue_tasks/issues.py has their states.
 
 -- name: peek
 -- What each agent with tasks has to do.

@@ -1,4 +1,4 @@
--- Issue tasks. corral/bridge/ledger/issues.py has their states.
+-- Issue tasks. corral/bridge/ledger/issue_tasks/issues.py has their states.
 
 -- name: mark_seen
 INSERT INTO bridge_seen VALUES ($1) ON CONFLICT DO NOTHING RETURNING true;

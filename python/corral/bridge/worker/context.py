@@ -15,7 +15,8 @@ from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.a2a import content
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Reason, State, storable
-from corral.bridge.ledger import background, issues, restores
+from corral.bridge.ledger import background, restores
+from corral.bridge.ledger.issue_tasks import issues
 from corral.bridge.ledger.jobs import Change, Job
 from corral.bridge.ledger.lease import LeasedJob, Write
 from corral.bridge.ledger.schedules.runs import read_time_zone

@@ -11,8 +11,8 @@ from corral.bridge import crashpoints
 from corral.bridge.budgets import format_time
 from corral.bridge.chat import budget_texts
 from corral.bridge.domain import Reason
-from corral.bridge.ledger import issue_texts
-from corral.bridge.ledger.issue_runs import BUDGET, OBSTACLE_PREFIX, SQL
+from corral.bridge.ledger.issue_tasks import issue_texts
+from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET, OBSTACLE_PREFIX, SQL
 from corral.bridge.ledger.jobs import Change
 from corral.bridge.ledger.lease import failure_details, failure_facts
 from corral.bridge.origins import ISSUE_ORIGINS

@@ -8,8 +8,9 @@ from typing import Final
 from corral.bridge import ports
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason, State
-from corral.bridge.ledger import issue_texts, unprompted
-from corral.bridge.ledger.issue_runs import (
+from corral.bridge.ledger import unprompted
+from corral.bridge.ledger.issue_tasks import issue_texts
+from corral.bridge.ledger.issue_tasks.issue_runs import (
     OBSTACLE_PREFIX,
     PASSING_OBSTACLES,
     SQL,

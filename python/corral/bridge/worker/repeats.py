@@ -5,8 +5,8 @@ Whether `/clear` is a command depends on the agent's card, which intake may not 
 
 from corral.bridge.chat import pull_texts
 from corral.bridge.domain import Origin
-from corral.bridge.ledger import issue_texts
-from corral.bridge.ledger.issues import IssueTask
+from corral.bridge.ledger.issue_tasks import issue_texts
+from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.origins import ISSUE_ORIGINS
 from corral.bridge.ports import Card

@@ -14,7 +14,7 @@ from corral.bridge import crashpoints as points
 from corral.bridge import ids, ports
 from corral.bridge.errors import LedgerError
 from corral.bridge.issues import label_events
-from corral.bridge.ledger.issues import Ending
+from corral.bridge.ledger.issue_tasks.issues import Ending
 from corral.bridge.origins import Origin
 from corral.core.chat.commands import AgentKind
 from corral.core.wire import issues as wire

@@ -11,7 +11,7 @@ import pytest
 from corral.bridge.crashpoints import PREPARED
 from corral.bridge.intake import room_notices
 from corral.bridge.issues import command, endings, scheduler
-from corral.bridge.ledger import issues
+from corral.bridge.ledger.issue_tasks import issues
 from corral.bridge.scheduler import loop
 from corral.bridge.worker import follow_ups, poll, submit
 from corral.core import crashpoints

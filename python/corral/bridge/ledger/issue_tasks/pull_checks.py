@@ -6,7 +6,7 @@ from typing import Final
 from corral.bridge.connection import Connection
 from corral.bridge.domain import CATCH_UP_MAX_S, Reason
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.issues import IssueTask
+from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.core.sqlfiles import load_sql
 from corral.core.wire.issues import Result
 

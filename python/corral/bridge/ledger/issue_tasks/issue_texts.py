@@ -7,9 +7,13 @@ from typing import Final
 
 from corral.bridge.budgets import format_time
 from corral.bridge.domain import Reason
-from corral.bridge.ledger.issue_runs import BUDGET
-from corral.bridge.ledger.issues import Ending, IssueTask
-from corral.bridge.ledger.pull_checks import UNKNOWN_OUTCOMES, PullCheck, is_pull_unknown
+from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET
+from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
+from corral.bridge.ledger.issue_tasks.pull_checks import (
+    UNKNOWN_OUTCOMES,
+    PullCheck,
+    is_pull_unknown,
+)
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
 from corral.core.wire.issues import Obstacle
