@@ -7,9 +7,9 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge import crashpoints
-from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.database import connection
 from corral.bridge.ledger.issue_tasks import issues
+from corral.bridge.ledger.queue import unprompted
 from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import BRIDGE
 from tests.crash.test_chain_acp import room

@@ -13,8 +13,8 @@ import pytest_asyncio
 
 from corral.bridge import crashpoints
 from corral.bridge.chat import pull_texts
-from corral.bridge.ledger import automatic_retries
 from corral.bridge.ledger.database import connection
+from corral.bridge.ledger.queue import automatic_retries
 from corral.core.wire import chats
 from corral.core.wire.pulls import EventKind, PullEvent
 from corral.core.wire.status_facts import FACTS_FIELD, StatusFacts

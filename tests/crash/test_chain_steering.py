@@ -7,7 +7,7 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge import crashpoints as bridge
-from corral.bridge.ledger import steering
+from corral.bridge.ledger.queue import steering
 from corral.cowboy import crashpoints as cowboy
 from corral.gateway import crashpoints as gateway
 from corral.local.servers.wait import until_async, until_true

@@ -4,7 +4,7 @@ from corral.bridge.a2a.chunks import Joining as TextJoining
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import OAuthClient
 from corral.bridge.a2a.target import Target as AgentTarget
-from corral.bridge.ledger.waits import Waits
+from corral.bridge.ledger.queue.waits import Waits
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.worker.context import AgentPolicy, Policy
 

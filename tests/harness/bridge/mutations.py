@@ -37,7 +37,7 @@ def _new_control_ids() -> None:
 
 def _call_before_commit() -> None:
     """Record the attempt only after the agent has responded."""
-    from corral.bridge.ledger.lease import LeasedJob
+    from corral.bridge.ledger.queue.lease import LeasedJob
 
     change, late = LeasedJob.change, {}
 

@@ -21,7 +21,7 @@ from corral.bridge.domain import (
     State,
 )
 from corral.bridge.ids import Stage
-from corral.bridge.ledger.steering import Steering
+from corral.bridge.ledger.queue.steering import Steering
 from corral.bridge.wait_causes import DERIVED, Cause
 from corral.core.wire.waits import Wait
 

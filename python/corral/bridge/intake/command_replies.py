@@ -18,8 +18,8 @@ from corral.bridge.issues import lists
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_commands
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
+from corral.bridge.ledger.queue.waits import Waits
 from corral.bridge.ledger.schedules.edits import COMMAND_EDITED
-from corral.bridge.ledger.waits import Waits
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.matrix.homes import list_same_home

@@ -17,10 +17,10 @@ from corral.bridge.chat import issue_replies
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch
 from corral.bridge.issues.arguments import Arguments, parse_command
-from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.issue_tasks import issues
 from corral.bridge.ledger.issue_tasks.issue_commands import SQL
 from corral.bridge.ledger.issue_tasks.issues import Acceptance, IssueRequest
+from corral.bridge.ledger.queue import unprompted
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.chats import describe_room, identify_place
 from corral.bridge.matrix.directory import Room, RoomDirectory

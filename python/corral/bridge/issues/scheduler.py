@@ -16,7 +16,7 @@ from corral.bridge.budgets import Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.issues import endings
-from corral.bridge.ledger import budgets, unprompted
+from corral.bridge.ledger import budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_texts
 from corral.bridge.ledger.issue_tasks.issue_runs import (
@@ -25,7 +25,8 @@ from corral.bridge.ledger.issue_tasks.issue_runs import (
     read_load,
 )
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
-from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
+from corral.bridge.ledger.queue import unprompted
+from corral.bridge.ledger.queue.unprompted import UnpromptedJob, Verdict
 from corral.core.crashpoints import crashpoint
 
 INTERVAL_S: Final = 1.0

@@ -19,19 +19,10 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
-from corral.bridge.ledger import (
-    admission_plan,
-    answers,
-    audit,
-    budgets,
-    conversations,
-    dependents,
-    kinds,
-    snapshot,
-    steering,
-)
+from corral.bridge.ledger import admission_plan, answers, audit, budgets, conversations, snapshot
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Target, close, connect, faults_named
+from corral.bridge.ledger.queue import dependents, kinds, steering
 from corral.bridge.ledger.schedules import commands
 from corral.bridge.ledger.snapshot import LedgerSnapshot
 from corral.core.crashpoints import crashpoint

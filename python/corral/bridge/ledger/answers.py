@@ -11,7 +11,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import SIDE_NOTES, Continuation, Incoming, Mention, NoticeKind, Refusal
 from corral.bridge.ledger.admission_plan import Plan
-from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.ledger.snapshot import LedgerSnapshot
 from corral.bridge.origins import RULES_OF
 from corral.core.sqlfiles import load_sql

@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable
 
 from corral.bridge.ledger.admission_plan import Plan
-from corral.bridge.ledger.jobs import Control, Job
+from corral.bridge.ledger.queue.jobs import Control, Job
 from corral.core import logs
 
 _log = logs.get("bridge.audit")

@@ -13,7 +13,7 @@ from typing import Final
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import remove_branch
 from corral.bridge.domain import Origin, ScheduleLimits
-from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.ledger.schedules import store, texts
 from corral.bridge.ledger.schedules.budget_warning import warn_of_budget
 from corral.bridge.ledger.schedules.schedule import Schedule, Source

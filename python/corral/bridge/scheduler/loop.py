@@ -17,8 +17,10 @@ from corral.bridge import crashpoints, periodic
 from corral.bridge.chat import projects
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin, Reason
-from corral.bridge.ledger import restores, unprompted
+from corral.bridge.ledger import restores
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.queue import unprompted
+from corral.bridge.ledger.queue.unprompted import UnpromptedJob, Verdict
 from corral.bridge.ledger.schedules import store, texts
 from corral.bridge.ledger.schedules.schedule import (
     RETENTION,
@@ -29,7 +31,6 @@ from corral.bridge.ledger.schedules.schedule import (
     plan_step,
 )
 from corral.bridge.ledger.schedules.store import SQL
-from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
 from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.waiting_runs import WaitingRuns
 from corral.core import logs

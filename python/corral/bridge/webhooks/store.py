@@ -9,9 +9,9 @@ from corral.bridge.config.webhook_settings import HookSettings
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Limits, Origin, Reason
 from corral.bridge.errors import NoSuchJobError
-from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.unprompted import UnpromptedJob
+from corral.bridge.ledger.queue import unprompted
+from corral.bridge.ledger.queue.unprompted import UnpromptedJob
 from corral.bridge.webhooks import crashpoints
 from corral.bridge.webhooks.deliveries import Delivery, Hook, Result
 from corral.core import logs

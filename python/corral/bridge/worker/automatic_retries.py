@@ -11,7 +11,7 @@ from corral.bridge.chat import retry_policy
 from corral.bridge.chat.retry_policy import Event, GiveUp
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Origin, Reason
-from corral.bridge.ledger import automatic_retries, dependents
+from corral.bridge.ledger.queue import automatic_retries, dependents
 from corral.bridge.worker.context import JobRun
 from corral.core.chat.grammar import Kind
 from corral.core.failures import kinds, texts

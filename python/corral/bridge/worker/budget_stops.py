@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from corral.bridge import ports
 from corral.bridge.chat import budget_texts, pull_texts
 from corral.bridge.domain import Origin, Reason
-from corral.bridge.ledger.jobs import Change
-from corral.bridge.ledger.lease import failure_details, failure_facts
+from corral.bridge.ledger.queue.jobs import Change
+from corral.bridge.ledger.queue.lease import failure_details, failure_facts
 from corral.bridge.worker import budget_check, cancellations, issue_pauses, send_event
 from corral.bridge.worker.context import JobRun
 from corral.bridge.worker.usage_limits import format_when

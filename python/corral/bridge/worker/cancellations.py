@@ -19,7 +19,7 @@ from corral.bridge.domain import Reason
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.worker import waits
 from corral.bridge.worker.context import JobRun, Policy
 from corral.core import logs

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from corral.bridge.context_keys import ContextKey, find_task
-from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.matrix.chats import describe_room, identify_place
 from corral.bridge.matrix.directory import Room
 from corral.bridge.origins import Origin

@@ -17,8 +17,8 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Reason, State, storable
 from corral.bridge.ledger import background, restores
 from corral.bridge.ledger.issue_tasks import issues
-from corral.bridge.ledger.jobs import Change, Job
-from corral.bridge.ledger.lease import LeasedJob, Write
+from corral.bridge.ledger.queue.jobs import Change, Job
+from corral.bridge.ledger.queue.lease import LeasedJob, Write
 from corral.bridge.ledger.schedules.runs import read_time_zone
 from corral.bridge.scheduler.agent_requests import apply_requests, read_context, split_requests
 from corral.bridge.worker.chats import describe_chat

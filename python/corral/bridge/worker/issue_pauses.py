@@ -13,8 +13,8 @@ from corral.bridge.chat import budget_texts
 from corral.bridge.domain import Reason
 from corral.bridge.ledger.issue_tasks import issue_texts
 from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET, OBSTACLE_PREFIX, SQL
-from corral.bridge.ledger.jobs import Change
-from corral.bridge.ledger.lease import failure_details, failure_facts
+from corral.bridge.ledger.queue.jobs import Change
+from corral.bridge.ledger.queue.lease import failure_details, failure_facts
 from corral.bridge.origins import ISSUE_ORIGINS
 from corral.bridge.worker.context import JobRun
 from corral.core.crashpoints import crashpoint

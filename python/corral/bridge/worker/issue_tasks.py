@@ -8,7 +8,6 @@ from typing import Final
 from corral.bridge import ports
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason, State
-from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.issue_tasks import issue_texts
 from corral.bridge.ledger.issue_tasks.issue_runs import (
     OBSTACLE_PREFIX,
@@ -16,7 +15,8 @@ from corral.bridge.ledger.issue_tasks.issue_runs import (
     SQL,
     read_load_ahead,
 )
-from corral.bridge.ledger.jobs import Change
+from corral.bridge.ledger.queue import unprompted
+from corral.bridge.ledger.queue.jobs import Change
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
 from corral.bridge.worker.context import JobRun
 from corral.core.wire.issues import Obstacle

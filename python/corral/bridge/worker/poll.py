@@ -9,7 +9,7 @@ from typing import Final
 from corral.bridge import crashpoints, domain, ports
 from corral.bridge.a2a.errors import TIMEOUT_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason, State
-from corral.bridge.ledger.jobs import Clocks
+from corral.bridge.ledger.queue.jobs import Clocks
 from corral.bridge.wait_causes import Cause
 from corral.bridge.worker import (
     controls,

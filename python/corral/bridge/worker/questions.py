@@ -10,7 +10,7 @@ from typing import Final
 
 from corral.bridge.a2a import content
 from corral.bridge.domain import ControlKind, ControlState, State
-from corral.bridge.ledger.jobs import Control, Job
+from corral.bridge.ledger.queue.jobs import Control, Job
 from corral.bridge.ports import TaskView
 
 STILL_WAITING: Final = "\n\nThe agent is still waiting. Your answer may not have reached it."

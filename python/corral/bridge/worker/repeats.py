@@ -7,7 +7,7 @@ from corral.bridge.chat import pull_texts
 from corral.bridge.domain import Origin
 from corral.bridge.ledger.issue_tasks import issue_texts
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
-from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.origins import ISSUE_ORIGINS
 from corral.bridge.ports import Card
 from corral.core.chat.commands import CLEAR

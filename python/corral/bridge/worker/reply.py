@@ -10,7 +10,7 @@ from corral.bridge import crashpoints
 from corral.bridge.chat.retry_policy import is_same_outage
 from corral.bridge.domain import BUDGET_REASONS, RETRYABLE, Origin, Reason, State
 from corral.bridge.ids import Stage
-from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.ledger.schedules import runs
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import (

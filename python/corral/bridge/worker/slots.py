@@ -18,7 +18,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from corral.bridge.connection import Connection
-from corral.bridge.ledger.waits import SLOTS_SQL
+from corral.bridge.ledger.queue.waits import SLOTS_SQL
 
 
 @dataclass(frozen=True, slots=True)

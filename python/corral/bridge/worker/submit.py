@@ -11,15 +11,15 @@ from corral.bridge.a2a import content, responses
 from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, Reason
 from corral.bridge.ledger import audit
-from corral.bridge.ledger.jobs import Change
-from corral.bridge.ledger.lease import (
+from corral.bridge.ledger.queue.jobs import Change
+from corral.bridge.ledger.queue.lease import (
     awaited_confirmation,
     failure_details,
     failure_facts,
     owed_cancellation,
     planned_retry,
 )
-from corral.bridge.ledger.steering import Steering
+from corral.bridge.ledger.queue.steering import Steering
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.wait_causes import Cause
 from corral.bridge.worker import (

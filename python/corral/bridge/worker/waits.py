@@ -11,7 +11,7 @@ from typing import Any, Final, NoReturn
 from corral.bridge import crashpoints, domain, ports
 from corral.bridge.a2a.errors import OFFLINE_CODES, TIMEOUT_CODE
 from corral.bridge.domain import State
-from corral.bridge.ledger.jobs import Clocks
+from corral.bridge.ledger.queue.jobs import Clocks
 from corral.bridge.wait_causes import DISCONNECTED, Cause
 from corral.bridge.worker.context import JobRun, Released
 from corral.bridge.worker.timeouts import read_timeouts

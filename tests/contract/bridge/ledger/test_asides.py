@@ -2,7 +2,8 @@
 
 import pytest
 
-from corral.bridge.ledger import restores, unprompted
+from corral.bridge.ledger import restores
+from corral.bridge.ledger.queue import unprompted
 from corral.bridge.origins import Origin
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, BOB

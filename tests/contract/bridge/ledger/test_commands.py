@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from corral.bridge.ledger import offers, steering
+from corral.bridge.ledger import offers
+from corral.bridge.ledger.queue import steering
 from corral.bridge.ports import Card, Unreachable
 from corral.core.chat.commands import CANCEL, COMMANDS, AgentKind, Follows, Handler
 from tests.contract.bridge.ledger.chat import DIRECT, edit

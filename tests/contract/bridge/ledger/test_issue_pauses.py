@@ -7,9 +7,9 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.budgets import Budgets, format_time
-from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.issue_tasks import issues
 from corral.bridge.ledger.issue_tasks.issues import Acceptance
+from corral.bridge.ledger.queue import unprompted
 from corral.core.wire import work
 from corral.core.wire.costs import TaskCost
 from corral.core.wire.issues import Obstacle

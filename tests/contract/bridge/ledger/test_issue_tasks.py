@@ -8,10 +8,11 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.intake import room_notices
 from corral.bridge.issues import pull_search, scheduler
-from corral.bridge.ledger import restores, unprompted
+from corral.bridge.ledger import restores
 from corral.bridge.ledger.issue_tasks import issue_texts, issues
 from corral.bridge.ledger.issue_tasks.issue_runs import Load
 from corral.bridge.ledger.issue_tasks.issues import Acceptance, Ending, IssueRequest
+from corral.bridge.ledger.queue import unprompted
 from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind
 from corral.core.wire import issue_pulls

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from corral.bridge.ledger.lease import LeasedJob
+from corral.bridge.ledger.queue.lease import LeasedJob
 from tests.contract.bridge.ledger.chat import edit
 
 pytestmark = pytest.mark.suite("quick")

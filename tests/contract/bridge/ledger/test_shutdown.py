@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from corral.bridge.ledger.lease import LeasedJob
+from corral.bridge.ledger.queue.lease import LeasedJob
 from corral.bridge.worker.coordinator import Coordinator
 
 pytestmark = pytest.mark.suite("ci")

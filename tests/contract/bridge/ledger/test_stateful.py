@@ -27,7 +27,7 @@ from corral.bridge.domain import CONTROL_TERMINAL, OPEN, ControlState, Limits, S
 from corral.bridge.ledger.admission import SQL as INTAKE
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Ledger, Target
-from corral.bridge.ledger.jobs import SQL as JOBS
+from corral.bridge.ledger.queue.jobs import SQL as JOBS
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from tests.contract.bridge.ledger.kit import incoming, mention
 from tests.harness import postgres

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.bridge.ledger import steering
+from corral.bridge.ledger.queue import steering
 from corral.bridge.ports import Card, TaskState
 from corral.bridge.worker import steering as worker_steering
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT, edit

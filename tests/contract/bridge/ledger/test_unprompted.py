@@ -4,8 +4,8 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.domain import QUIET_REPLY, Limits, Origin, Reason
-from corral.bridge.ledger import unprompted
-from corral.bridge.ledger.unprompted import UnpromptedJob
+from corral.bridge.ledger.queue import unprompted
+from corral.bridge.ledger.queue.unprompted import UnpromptedJob
 from corral.bridge.matrix.messages import RoomContents, locate_job
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention

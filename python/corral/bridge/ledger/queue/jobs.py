@@ -15,7 +15,7 @@ from corral.bridge.domain import (
     Reason,
     State,
 )
-from corral.bridge.ledger.kinds import read_summary
+from corral.bridge.ledger.queue.kinds import read_summary
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS, RULES_OF, OriginRules
 from corral.core.chat.grammar import Summary
 from corral.core.sqlfiles import load_sql

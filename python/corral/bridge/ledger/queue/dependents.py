@@ -7,7 +7,7 @@ from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RETRYABLE
 from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
-from corral.bridge.ledger import kinds, unprompted
+from corral.bridge.ledger.queue import kinds, unprompted
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
 

@@ -21,8 +21,8 @@ from corral.bridge.domain import (
 from corral.bridge.errors import LeaseLostError, LedgerError
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.jobs import LOCKING, RELEASING, SQL, Change, Clocks, Control, Job
-from corral.bridge.ledger.steering import SteeringStore
+from corral.bridge.ledger.queue.jobs import LOCKING, RELEASING, SQL, Change, Clocks, Control, Job
+from corral.bridge.ledger.queue.steering import SteeringStore
 from corral.bridge.ports import TaskView
 from corral.core.backoff import Backoff
 from corral.core.wire.costs import TaskCost

@@ -11,7 +11,7 @@ from corral.bridge.chat.retry_policy import LATE, Event
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Origin, Reason
 from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
-from corral.bridge.ledger import dependents, kinds
+from corral.bridge.ledger.queue import dependents, kinds
 from corral.bridge.origins import ISSUE_ORIGINS, RULES_OF
 from corral.core.chat.commands import COMMANDS
 from corral.core.sqlfiles import load_sql

@@ -8,9 +8,9 @@ from corral.bridge.connection import Connection
 from corral.bridge.context_keys import find_task
 from corral.bridge.domain import RETRYABLE
 from corral.bridge.incoming import Mention, NoticeKind, RoomNotice
-from corral.bridge.ledger import dependents, kinds, unprompted
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.queue import dependents, kinds, unprompted
+from corral.bridge.ledger.queue.jobs import Job
 from corral.core.chat.commands import COMMANDS, TAKEBACK
 from corral.core.sqlfiles import load_sql
 
