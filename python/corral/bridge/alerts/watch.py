@@ -22,8 +22,8 @@ from corral.bridge.alerts.rules import CHECKS_PER_DELAY
 from corral.bridge.connection import Connection
 from corral.bridge.diagnosis import faults
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.spending.budgets import list_budgets
 from corral.bridge.ports import AuthFailed, Unreachable
 from corral.bridge.settings import BridgeSettings
 from corral.core import logs

@@ -18,7 +18,7 @@ def budgets(output: Output) -> None:
     Example:
       a2a-bridge budgets
     """
-    from corral.bridge.ledger.budgets import list_budgets
+    from corral.bridge.ledger.spending.budgets import list_budgets
     from corral.bridge.settings import BridgeSettings
     from corral.core.settings import load
 

@@ -5,8 +5,8 @@ from typing import Any, Final
 
 from corral.bridge import service
 from corral.bridge.diagnosis.faults import check_budgets
-from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Target, connection, faults_named
+from corral.bridge.ledger.spending.budgets import list_budgets
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.settings import BridgeSettings

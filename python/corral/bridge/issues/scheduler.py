@@ -16,7 +16,6 @@ from corral.bridge.budgets import Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.issues import endings
-from corral.bridge.ledger import budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_texts
 from corral.bridge.ledger.issue_tasks.issue_runs import (
@@ -27,6 +26,7 @@ from corral.bridge.ledger.issue_tasks.issue_runs import (
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.unprompted import UnpromptedJob, Verdict
+from corral.bridge.ledger.spending import budgets
 from corral.core.crashpoints import crashpoint
 
 INTERVAL_S: Final = 1.0

@@ -8,12 +8,13 @@ from corral.bridge.connection import Connection
 from corral.bridge.context_keys import ContextKey, find_task, remove_branch
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger import background, costs
+from corral.bridge.ledger import background
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.pull_events import EventAdmission
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.unprompted import UnpromptedJob
+from corral.bridge.ledger.spending import costs
 from corral.bridge.ports import LateTask
 from corral.core import logs
 from corral.core.crashpoints import crashpoint

@@ -8,10 +8,10 @@ from typing import Final
 
 from corral.bridge.budgets import MEASURES, Budgets, Scope
 from corral.bridge.domain import OPEN, Reason, State
-from corral.bridge.ledger import costs
-from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.queue.jobs import Job
+from corral.bridge.ledger.spending import costs
+from corral.bridge.ledger.spending.budgets import list_budgets
 from corral.core.diagnosis import health
 from corral.core.metrics import Metrics
 from corral.core.sqlfiles import load_sql

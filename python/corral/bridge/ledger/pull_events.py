@@ -10,10 +10,10 @@ from corral.bridge.chat import pull_texts
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import ContextKey, Task, TaskKind
 from corral.bridge.domain import Limits, Origin
-from corral.bridge.ledger import budgets
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.unprompted import UnpromptedJob, Verdict
+from corral.bridge.ledger.spending import budgets
 from corral.bridge.origins import RULES_OF
 from corral.bridge.ports import LateTask
 from corral.core.sqlfiles import load_sql

@@ -6,9 +6,9 @@ from corral.bridge import crashpoints
 from corral.bridge.budgets import MEASURES, START_MEASURES, Account, Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASON_OF, Origin, Reason, State
-from corral.bridge.ledger import budgets
 from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET
 from corral.bridge.ledger.queue.jobs import Change
+from corral.bridge.ledger.spending import budgets
 from corral.bridge.origins import ISSUE_ORIGINS
 from corral.bridge.webhooks.store import allow_rerun
 from corral.bridge.worker import issue_pauses, issue_tasks

@@ -9,7 +9,7 @@ from corral.bridge import ports
 from corral.bridge.budgets import ANY, Budget, Budgets, Scope, load_zone
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.incoming import Refusal
-from corral.bridge.ledger.budgets import list_budgets
+from corral.bridge.ledger.spending.budgets import list_budgets
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, BOB, mention

@@ -14,9 +14,9 @@ from corral.bridge.budgets import Account, Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Limits, Origin, Queue, Reason, storable
 from corral.bridge.incoming import Attachment, pack_attachments
-from corral.bridge.ledger import budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.queue import kinds
+from corral.bridge.ledger.spending import budgets
 from corral.bridge.origins import RULES_OF
 from corral.core import logs
 from corral.core.chat.grammar import Kind, summarise_prompt

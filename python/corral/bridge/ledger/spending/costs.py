@@ -14,8 +14,8 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASON_OF, ControlKind
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.background import Owner
-from corral.bridge.ledger.budgets import read_spending
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.spending.budgets import read_spending
 from corral.bridge.origins import RULES_OF, Origin
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql

@@ -1,0 +1,1 @@
+"""The ledger's budgets and costs."""
