@@ -15,8 +15,8 @@ from typing import Any, cast
 from corral.bridge.a2a import target as a2a
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Ledger, Target
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.ports import Agents
 from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.core import logs

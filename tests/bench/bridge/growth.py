@@ -9,8 +9,8 @@ from typing import Any
 import asyncpg
 
 from corral.bridge.domain import Limits
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.core.sqlfiles import load_sql
 from tests.bench.bridge.jobs import admit
 from tests.bench.bridge.stand import AGENT, CONCURRENCY, QUEUE, SQL, BridgeStand

@@ -6,8 +6,8 @@ from typing import Any
 
 from corral.bridge.domain import Limits
 from corral.bridge.incoming import Mention
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.local.servers import wait
 from corral.local.servers.wait import at
 from tests.bench.bridge.stand import (

@@ -11,8 +11,8 @@ from corral.bridge.chat import approvals
 from corral.bridge.chat.approvals import Answered, Question, Unclear
 from corral.bridge.domain import ControlKind, Limits, Origin, Reason, State
 from corral.bridge.incoming import Incoming, Mention, NoticeKind, Refusal, RoomNotice
-from corral.bridge.ledger import admission_plan
-from corral.bridge.ledger.snapshot import LedgerSnapshot, OpenJob
+from corral.bridge.ledger.transactions import admission_plan
+from corral.bridge.ledger.transactions.snapshot import LedgerSnapshot, OpenJob
 
 ANN, BOB, ROOM = "@ann:x", "@bob:x", "!room:x"
 CHOICES = approvals.digest_choices("Where?\n\n1. Staging: safe\n2. Stop\n3. OK\n\n```\n- rm\n```")

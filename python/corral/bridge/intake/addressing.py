@@ -32,7 +32,7 @@ from corral.bridge.intake.facts import Batch, age_s
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.recipients import Via
 from corral.bridge.intake.room_changes import RoomChanges
-from corral.bridge.ledger.conversations import Conversations
+from corral.bridge.ledger.transactions.conversations import Conversations
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_id
 from corral.bridge.matrix.messages import is_question

@@ -10,7 +10,7 @@ from corral.bridge.chat import keywords
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Mention
 from corral.bridge.intake.visibility import Reader
-from corral.bridge.ledger.conversations import Conversations, Link
+from corral.bridge.ledger.transactions.conversations import Conversations, Link
 
 _QUESTION_MARKS = "?\N{FULLWIDTH QUESTION MARK}\N{ARABIC QUESTION MARK}"
 

@@ -19,7 +19,7 @@ from corral.bridge.intake import quotes, visibility
 from corral.bridge.intake.events import Message
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.mentions import Ghosts
-from corral.bridge.ledger.conversations import Conversations, Link
+from corral.bridge.ledger.transactions.conversations import Conversations, Link
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import as_dict, as_id, as_int, as_list

@@ -9,7 +9,7 @@ from corral.bridge.chat import approvals, keywords
 from corral.bridge.intake import quotes
 from corral.bridge.intake.facts import Facts
 from corral.bridge.intake.recipients import Recipient, Via
-from corral.bridge.ledger.conversations import Link
+from corral.bridge.ledger.transactions.conversations import Link
 from corral.core.chat import commands
 
 

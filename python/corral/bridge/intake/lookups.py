@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from mautrix.api import Path
 
-from corral.bridge.ledger.conversations import Conversations
+from corral.bridge.ledger.transactions.conversations import Conversations
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import CHAT_WITH, DECLARED_CHAT, Room, RoomDirectory
 from corral.bridge.matrix.fields import as_dict, as_id, as_list, has_relation, is_event_of

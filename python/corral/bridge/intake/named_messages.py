@@ -8,7 +8,7 @@ from corral.bridge.incoming import Mention
 from corral.bridge.intake import mentions
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.visibility import Reader
-from corral.bridge.ledger.conversations import Conversations
+from corral.bridge.ledger.transactions.conversations import Conversations
 from corral.core.errors import UnavailableError
 from corral.core.text import storable
 

@@ -12,7 +12,7 @@ from corral.bridge.intake.intents import Answer, Command, Request
 from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.intake.recipients import Recipient, Via
 from corral.bridge.intake.visibility import Reader
-from corral.bridge.ledger.conversations import Link
+from corral.bridge.ledger.transactions.conversations import Link
 from corral.bridge.limits import PROMPT_DEFAULT_BYTES, PROMPT_SAFE_BYTES, Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
 from corral.bridge.matrix.messages import OUR_ID, SEPARATE, is_question

@@ -23,12 +23,13 @@ from corral.bridge.intake.command_replies import AgentProfile, Invocation
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.pull_overview import PullOverview
 from corral.bridge.issues.command import IssueCommand
-from corral.bridge.ledger import offers, pull_stops
-from corral.bridge.ledger.conversations import SQL, Conversations
+from corral.bridge.ledger import offers
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_commands
 from corral.bridge.ledger.queue import steering
 from corral.bridge.ledger.queue.waits import Waits
+from corral.bridge.ledger.transactions import pull_stops
+from corral.bridge.ledger.transactions.conversations import SQL, Conversations
 from corral.bridge.limits import Policy
 from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.addresses import resolve_room

@@ -7,7 +7,7 @@ from corral.bridge.chat import keywords
 from corral.bridge.incoming import NoticeKind, RoomNotice
 from corral.bridge.intake.events import Message
 from corral.bridge.intake.facts import Facts, find_task_message
-from corral.bridge.ledger.conversations import Link
+from corral.bridge.ledger.transactions.conversations import Link
 
 
 def find_stop(message: Message, links: Sequence[Link]) -> RoomNotice | None:

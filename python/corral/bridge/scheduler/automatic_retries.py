@@ -12,10 +12,10 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import RATE_LIMITS, Limits, Reason
 from corral.bridge.incoming import Mention, Refusal
 from corral.bridge.intake.retries import GO_ON
-from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.queue import automatic_retries, dependents, unprompted
 from corral.bridge.ledger.spending import budgets
+from corral.bridge.ledger.transactions import conversations
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS, RULES_OF
 from corral.core.crashpoints import crashpoint
 

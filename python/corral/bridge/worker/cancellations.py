@@ -17,9 +17,9 @@ from corral.bridge import crashpoints, ids, ports
 from corral.bridge.a2a import content
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.queue.jobs import Job
+from corral.bridge.ledger.transactions import audit
 from corral.bridge.worker import waits
 from corral.bridge.worker.context import JobRun, Policy
 from corral.core import logs

@@ -10,9 +10,9 @@ from dataclasses import replace
 from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.chat import approvals
 from corral.bridge.domain import OPTIONAL, ControlKind, ControlState, State
-from corral.bridge.ledger import audit
 from corral.bridge.ledger.queue.jobs import Control
 from corral.bridge.ledger.queue.lease import continuation_end
+from corral.bridge.ledger.transactions import audit
 from corral.bridge.matrix import sync
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.messages import is_question

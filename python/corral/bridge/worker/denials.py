@@ -7,8 +7,8 @@ from typing import Any, Final
 from corral.bridge import crashpoints, ids, ports
 from corral.bridge.domain import BUDGET_REASONS, DELIVERY_BUDGET_S, Reason, error_code
 from corral.bridge.ids import Stage
-from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.transactions import audit
 from corral.bridge.ledger.worker_lock import SQL
 from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room

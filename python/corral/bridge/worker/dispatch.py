@@ -5,7 +5,7 @@ import contextlib
 from corral.bridge.domain import Reason, State
 from corral.bridge.errors import LeaseLostError, LedgerError
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger import audit
+from corral.bridge.ledger.transactions import audit
 from corral.bridge.worker import follow_ups, poll, reply, submit
 from corral.bridge.worker.context import JobRun, Released
 from corral.core import logs

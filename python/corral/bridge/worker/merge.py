@@ -2,7 +2,7 @@
 
 from corral.bridge.domain import may_share_turn
 from corral.bridge.incoming import pack_attachments, unpack_attachments
-from corral.bridge.ledger import audit
+from corral.bridge.ledger.transactions import audit
 from corral.bridge.limits import FILES_MAX, PROMPT_SAFE_BYTES
 from corral.bridge.worker import preflight
 from corral.bridge.worker.context import JobRun

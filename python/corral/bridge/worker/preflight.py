@@ -10,9 +10,10 @@ from typing import Final
 from corral.bridge import crashpoints
 from corral.bridge.domain import Origin, Reason
 from corral.bridge.incoming import Attachment, unpack_attachments
-from corral.bridge.ledger import answers, restores
+from corral.bridge.ledger import restores
 from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.ledger.schedules import runs
+from corral.bridge.ledger.transactions import answers
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
 from corral.bridge.worker.context import AuthBackoff, JobRun

@@ -10,7 +10,7 @@ from corral.bridge import domain, ids, ports
 from corral.bridge.context_keys import find_task
 from corral.bridge.domain import Reason
 from corral.bridge.ids import Stage
-from corral.bridge.ledger import audit
+from corral.bridge.ledger.transactions import audit
 from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import as_dict

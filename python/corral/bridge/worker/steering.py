@@ -10,10 +10,10 @@ from typing import Final, NoReturn
 from corral.bridge import crashpoints, ports
 from corral.bridge.a2a import content
 from corral.bridge.domain import State, storable
-from corral.bridge.ledger import audit
 from corral.bridge.ledger.queue import steering
 from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.ledger.queue.steering import Facts, Steering
+from corral.bridge.ledger.transactions import audit
 from corral.bridge.worker.chats import describe_chat
 from corral.bridge.worker.context import JobRun, Released, pack_artifacts
 from corral.core.chat import commands

@@ -10,7 +10,6 @@ from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.a2a import content, responses
 from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, Reason
-from corral.bridge.ledger import audit
 from corral.bridge.ledger.queue.jobs import Change
 from corral.bridge.ledger.queue.lease import (
     awaited_confirmation,
@@ -20,6 +19,7 @@ from corral.bridge.ledger.queue.lease import (
     planned_retry,
 )
 from corral.bridge.ledger.queue.steering import Steering
+from corral.bridge.ledger.transactions import audit
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.wait_causes import Cause
 from corral.bridge.worker import (

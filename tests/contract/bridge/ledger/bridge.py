@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Any, Self
 
 from corral.bridge.incoming import Admitted, Classified
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Ledger, Target
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Clients, Coordinator

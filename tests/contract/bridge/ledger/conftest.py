@@ -13,8 +13,8 @@ import pytest_asyncio
 
 from corral.bridge import service
 from corral.bridge.ledger import declared
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target, connect
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.local.servers.postgres import PostgresServer, find_postgres
 from tests import suites
 from tests.contract.bridge.ledger.bridge import Bridge
@@ -110,8 +110,8 @@ def one_target(
     monkeypatch.setattr(service, "Ledger", make_ledger)
     monkeypatch.setattr("tests.contract.bridge.ledger.bridge.Ledger", make_ledger)
     connect_intake = functools.partial(warm_pools.acquire, found)
-    monkeypatch.setattr("corral.bridge.ledger.admission.connect", connect_intake)
-    monkeypatch.setattr("corral.bridge.ledger.admission.close", warm_pools.release)
+    monkeypatch.setattr("corral.bridge.ledger.transactions.admission.connect", connect_intake)
+    monkeypatch.setattr("corral.bridge.ledger.transactions.admission.close", warm_pools.release)
     for module in (service, declared):
         monkeypatch.setattr(module, "connection", functools.partial(warm_pools.borrow, found))
     return found

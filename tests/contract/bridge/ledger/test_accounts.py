@@ -17,7 +17,7 @@ from corral.bridge.account.session import SQL, Account, AccountError
 from corral.bridge.appservice.server import Intake
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Incoming
-from corral.bridge.ledger.admission import LedgerAdmission
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.matrix.api import HomeserverError
 from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
 from corral.bridge.settings import AgentSettings

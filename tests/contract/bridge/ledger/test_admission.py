@@ -22,9 +22,9 @@ from corral.bridge.incoming import (
     Refusal,
     Replay,
 )
-from corral.bridge.ledger import audit
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target, connection
+from corral.bridge.ledger.transactions import audit
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S
 from tests.contract.bridge.ledger.kit import (

@@ -9,8 +9,8 @@ import pytest
 from corral.bridge import ids
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Cancel, Classified, Committed, Ignored
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S
 from tests.contract.bridge.ledger.kit import (
@@ -65,7 +65,7 @@ async def test_a_concurrent_admission_is_planned_again(
 async def test_constant_write_conflicts_fail_without_writing(
     admission: LedgerAdmission, sql: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("corral.bridge.ledger.admission.CONFLICTS_MAX", 1)
+    monkeypatch.setattr("corral.bridge.ledger.transactions.admission.CONFLICTS_MAX", 1)
     async with sql.transaction():
         await another_admits(sql, "$b")
         ours = asyncio.create_task(admission.admit(incoming("1", mention("a"))))

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from corral.bridge.ledger.conversations import SQL
+from corral.bridge.ledger.transactions.conversations import SQL
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.unit.bridge.sample_events import in_thread

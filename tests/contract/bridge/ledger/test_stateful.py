@@ -24,10 +24,10 @@ from hypothesis.stateful import (
 
 from corral.bridge import domain, ids
 from corral.bridge.domain import CONTROL_TERMINAL, OPEN, ControlState, Limits, State
-from corral.bridge.ledger.admission import SQL as INTAKE
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.ledger.queue.jobs import SQL as JOBS
+from corral.bridge.ledger.transactions.admission import SQL as INTAKE
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from tests.contract.bridge.ledger.kit import incoming, mention
 from tests.harness import postgres

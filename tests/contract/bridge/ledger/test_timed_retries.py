@@ -10,7 +10,7 @@ from aiohttp import web
 from corral.bridge import ports
 from corral.bridge.incoming import Refusal
 from corral.bridge.intake import pipeline
-from corral.bridge.ledger.admission import LedgerAdmission
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.worker.usage_limits import format_when
 from corral.core.failures.texts import format_reset
 from corral.core.sqlfiles import load_sql

@@ -10,9 +10,9 @@ import pytest
 
 from corral.bridge.domain import Reason
 from corral.bridge.errors import LeaseLostError
-from corral.bridge.ledger.admission import SQL as ADMISSION
 from corral.bridge.ledger.database import Ledger, Target, connection
 from corral.bridge.ledger.queue.lease import LeasedJob
+from corral.bridge.ledger.transactions.admission import SQL as ADMISSION
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.bridge.ledger.worker_lock import Process, find_dead_workers
 from corral.local.servers.wait import until_async, until_true

@@ -7,8 +7,8 @@ import pytest
 
 from corral.bridge.appservice.registration import build_document
 from corral.bridge.domain import Limits
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.ports import Joined
 from corral.local.servers.matrix_client import Person

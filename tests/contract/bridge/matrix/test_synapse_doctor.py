@@ -10,8 +10,8 @@ from aiohttp import web
 from corral.bridge.doctor.collect import diagnose
 from corral.bridge.domain import Limits
 from corral.bridge.incoming import Conflict
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target, connection
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.settings import BridgeSettings
 from corral.core.diagnosis.findings import Level

@@ -8,8 +8,8 @@ from corral.bridge.appservice.registration import build_document
 from corral.bridge.domain import Limits
 from corral.bridge.incoming import Committed, Conflict, Replay
 from corral.bridge.intake.catchup import CatchUp, Options
-from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import connection
+from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.ports import Joined
 from corral.core.errors import StorageError

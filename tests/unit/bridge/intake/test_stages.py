@@ -11,7 +11,7 @@ from corral.bridge.intake.events import parse_message
 from corral.bridge.intake.facts import Facts
 from corral.bridge.intake.intents import Answer, Command, Request, Stop, interpret_message
 from corral.bridge.intake.recipients import Recipient, Via, find_recipients
-from corral.bridge.ledger.conversations import Link
+from corral.bridge.ledger.transactions.conversations import Link
 from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.portals import Portal

@@ -15,9 +15,9 @@ from corral.bridge.intake.background import rules, texts
 from corral.bridge.intake.background.rules import Speaker
 from corral.bridge.intake.command_replies import NO_REQUESTS
 from corral.bridge.intake.visibility import sent_ms
-from corral.bridge.ledger import pull_stops
 from corral.bridge.ledger.background import SQL, Conversation
 from corral.bridge.ledger.spending import costs
+from corral.bridge.ledger.transactions import pull_stops
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.ports import Problem, Unreachable

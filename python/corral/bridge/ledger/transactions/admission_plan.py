@@ -33,8 +33,8 @@ from corral.bridge.incoming import (
     RoomNotice,
     pack_attachments,
 )
-from corral.bridge.ledger.snapshot import LedgerSnapshot, OpenJob
 from corral.bridge.ledger.spending.budgets import Denial
+from corral.bridge.ledger.transactions.snapshot import LedgerSnapshot, OpenJob
 from corral.bridge.origins import RULES_OF, Origin
 from corral.core.chat.grammar import Kind
 

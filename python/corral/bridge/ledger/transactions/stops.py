@@ -14,11 +14,11 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import ControlKind
 from corral.bridge.incoming import NoticeKind, RoomNotice
 from corral.bridge.ledger import background
-from corral.bridge.ledger.admission_plan import NewControl, Plan
 from corral.bridge.ledger.issue_tasks import issue_commands, issues
 from corral.bridge.ledger.issue_tasks.issues import IssueTask, TaskState
 from corral.bridge.ledger.queue import dependents, steering
 from corral.bridge.ledger.schedules import retries
+from corral.bridge.ledger.transactions.admission_plan import NewControl, Plan
 from corral.bridge.origins import ISSUE_ORIGINS, Origin
 from corral.core.sqlfiles import load_sql
 from corral.core.text import join_paragraphs

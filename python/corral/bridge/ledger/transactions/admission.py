@@ -19,13 +19,19 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
-from corral.bridge.ledger import admission_plan, answers, audit, conversations, snapshot
-from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Target, close, connect, faults_named
 from corral.bridge.ledger.queue import dependents, kinds, steering
 from corral.bridge.ledger.schedules import commands
-from corral.bridge.ledger.snapshot import LedgerSnapshot
 from corral.bridge.ledger.spending import budgets
+from corral.bridge.ledger.transactions import (
+    admission_plan,
+    answers,
+    audit,
+    conversations,
+    snapshot,
+)
+from corral.bridge.ledger.transactions.admission_plan import Plan
+from corral.bridge.ledger.transactions.snapshot import LedgerSnapshot
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
 

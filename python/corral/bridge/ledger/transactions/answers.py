@@ -10,9 +10,9 @@ from typing import Final
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import SIDE_NOTES, Continuation, Incoming, Mention, NoticeKind, Refusal
-from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.queue.jobs import Job
-from corral.bridge.ledger.snapshot import LedgerSnapshot
+from corral.bridge.ledger.transactions.admission_plan import Plan
+from corral.bridge.ledger.transactions.snapshot import LedgerSnapshot
 from corral.bridge.origins import RULES_OF
 from corral.core.sqlfiles import load_sql
 

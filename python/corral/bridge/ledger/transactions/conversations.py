@@ -19,12 +19,13 @@ from corral.bridge.incoming import (
     RoomNotice,
     pack_attachments,
 )
-from corral.bridge.ledger import background, pull_stops, stops
-from corral.bridge.ledger.admission_plan import NewJob, Plan
+from corral.bridge.ledger import background
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_commands, issues
 from corral.bridge.ledger.queue import automatic_retries, dependents, kinds, steering
 from corral.bridge.ledger.schedules import commands, edits, retries, store
+from corral.bridge.ledger.transactions import pull_stops, stops
+from corral.bridge.ledger.transactions.admission_plan import NewJob, Plan
 from corral.core.chat.grammar import Kind
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable

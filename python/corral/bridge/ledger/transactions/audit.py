@@ -6,8 +6,8 @@ Records are written after the commit, so a kill can drop one. The ledger is auth
 import os
 from collections.abc import Iterable
 
-from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.queue.jobs import Control, Job
+from corral.bridge.ledger.transactions.admission_plan import Plan
 from corral.core import logs
 
 _log = logs.get("bridge.audit")

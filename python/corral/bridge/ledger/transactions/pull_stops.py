@@ -5,7 +5,7 @@ from typing import Final
 from corral.bridge.chat import pull_texts, stop_texts
 from corral.bridge.connection import Connection
 from corral.bridge.incoming import RoomNotice
-from corral.bridge.ledger import stops
+from corral.bridge.ledger.transactions import stops
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/pulls.sql")
