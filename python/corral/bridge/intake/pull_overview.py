@@ -10,7 +10,7 @@ from corral.bridge import ports
 from corral.bridge.a2a import content
 from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import pull_texts
-from corral.bridge.ledger.pull_events import SQL
+from corral.bridge.ledger.late_tasks.pull_events import SQL
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.chats import describe_room
 from corral.bridge.matrix.directory import Room, RoomDirectory

@@ -5,11 +5,11 @@ from typing import Final, NamedTuple
 from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger import late
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issues
 from corral.bridge.ledger.issue_tasks.issues import Acceptance, IssueRequest
-from corral.bridge.ledger.late import Result
+from corral.bridge.ledger.late_tasks import late
+from corral.bridge.ledger.late_tasks.late import Result
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.schedules import store
 from corral.bridge.ports import LateTask

@@ -7,7 +7,7 @@ from corral.bridge import crashpoints
 from corral.bridge.budgets import START_MEASURES
 from corral.bridge.chat import pull_texts
 from corral.bridge.domain import Origin, Reason, State
-from corral.bridge.ledger.pull_events import SQL
+from corral.bridge.ledger.late_tasks.pull_events import SQL
 from corral.bridge.ledger.queue.lease import conversion_to_notice
 from corral.bridge.matrix.chats import describe_room
 from corral.bridge.matrix.directory import Room

@@ -10,10 +10,11 @@ from corral.bridge.errors import LedgerError
 from corral.bridge.issues import label_events
 from corral.bridge.issues.label_events import OwnersChat
 from corral.bridge.issues.label_owners import LabelOwners
-from corral.bridge.ledger import background, late
+from corral.bridge.ledger import background
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.late import SQL, Result
+from corral.bridge.ledger.late_tasks import late
+from corral.bridge.ledger.late_tasks.late import SQL, Result
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.core import logs
 from corral.core.backoff import Backoff

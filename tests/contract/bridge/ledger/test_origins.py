@@ -12,7 +12,7 @@ from corral.bridge.intake import events
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.mentions import Ghosts
-from corral.bridge.ledger import late
+from corral.bridge.ledger.late_tasks import late
 from corral.bridge.ledger.transactions.conversations import Conversations
 from corral.bridge.limits import AllowList, Policy, Rate
 from corral.bridge.matrix.directory import RoomDirectory

@@ -11,7 +11,7 @@ from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import background
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.pull_events import EventAdmission
+from corral.bridge.ledger.late_tasks.pull_events import EventAdmission
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.unprompted import UnpromptedJob
 from corral.bridge.ledger.spending import costs

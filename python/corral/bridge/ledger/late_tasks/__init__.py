@@ -1,0 +1,1 @@
+"""The admission of late tasks."""
