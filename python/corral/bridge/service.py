@@ -39,7 +39,7 @@ from corral.bridge.intake.timed_retries import admit_retry, read_request
 from corral.bridge.issues.label_owners import LabelOwners
 from corral.bridge.issues.pull_search import PullChecker
 from corral.bridge.issues.scheduler import IssueScheduler
-from corral.bridge.ledger import declared, restores
+from corral.bridge.ledger import restores
 from corral.bridge.ledger.database import (
     Ledger,
     Target,
@@ -49,9 +49,10 @@ from corral.bridge.ledger.database import (
     migrate,
 )
 from corral.bridge.ledger.leader_lock import Replica
-from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ledger.operators import declared
+from corral.bridge.ledger.operators.metrics import JobMetrics
+from corral.bridge.ledger.operators.room_names import REFRESH_PATH
 from corral.bridge.ledger.queue import automatic_retries
-from corral.bridge.ledger.room_names import REFRESH_PATH
 from corral.bridge.ledger.transactions import conversations
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.ledger.worker_lock import Session

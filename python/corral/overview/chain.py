@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, Final
 
-from corral.bridge.ledger.explanations import describe_retry
+from corral.bridge.ledger.operators.explanations import describe_retry
 from corral.core.text import printable
 from corral.cowboy.explain.facts import CHECK_RETRY
 from corral.overview import gaps, hops

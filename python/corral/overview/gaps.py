@@ -6,7 +6,11 @@ prepared call may have arrived, and an unrecorded reply may be in the room.
 
 from typing import Final
 
-from corral.bridge.ledger.explanations import describe_next_step, describe_retry, is_behind_failure
+from corral.bridge.ledger.operators.explanations import (
+    describe_next_step,
+    describe_retry,
+    is_behind_failure,
+)
 from corral.overview.hops import AS_SAID, Hop
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, daemon_key
 

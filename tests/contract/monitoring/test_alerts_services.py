@@ -8,7 +8,7 @@ import pytest
 from corral.bridge.appservice import server
 from corral.bridge.domain import Limits
 from corral.bridge.encryption import metrics as encryption
-from corral.bridge.ledger import metrics as counts
+from corral.bridge.ledger.operators import metrics as counts
 from corral.bridge.main import cli as bridge_cli
 from corral.bridge.scheduler.loop import Scheduler
 from corral.bridge.webhooks.server import make_counter

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from corral.bridge.appservice import server
-from corral.bridge.ledger import metrics as counts
+from corral.bridge.ledger.operators import metrics as counts
 from corral.bridge.webhooks.server import make_counter
 from corral.core.metrics import Metrics
 from corral.gateway import metrics as figures

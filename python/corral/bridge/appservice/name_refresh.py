@@ -12,7 +12,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.room_names import REFRESH_WAIT_S, SQL
+from corral.bridge.ledger.operators.room_names import REFRESH_WAIT_S, SQL
 from corral.bridge.matrix.directory import MAX_AGE_S, Room, RoomDirectory
 from corral.bridge.matrix.fields import as_id, as_list
 from corral.bridge.ports import Limited, Problem

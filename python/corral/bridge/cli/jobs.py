@@ -48,7 +48,7 @@ def with_ledger[T](
 
 def change_ledger[T](work: Callable[[Any, str], Awaitable[T]]) -> T:
     """Like `with_ledger`, but pass the operator's name and audit to the system log."""
-    from corral.bridge.ledger import admin
+    from corral.bridge.ledger.operators import admin
     from corral.core import logs
 
     logs.configure("bridge", system_log="a2a-bridge")
@@ -78,7 +78,7 @@ def list_jobs(output: Output, states: tuple[str, ...], limit: int) -> None:
     Example:
       a2a-bridge jobs list --state ambiguous --state dead
     """
-    from corral.bridge.ledger import admin
+    from corral.bridge.ledger.operators import admin
 
     rows = with_ledger(lambda ledger: admin.list_jobs(ledger, list(states) or None, limit))
     lines = [_format_row(row) for row in rows]
@@ -123,7 +123,7 @@ def explain(output: Output, any_id: str) -> None:
     Example:
       a2a-bridge jobs explain 0f3c…
     """
-    from corral.bridge.ledger import admin
+    from corral.bridge.ledger.operators import admin
     from corral.bridge.matrix.messages import HOW_TO_RETRY, NOTICES
 
     row = _load_job(any_id)
@@ -135,7 +135,7 @@ def explain(output: Output, any_id: str) -> None:
 
 
 def list_requests(query: Query) -> dict[str, Any]:
-    from corral.bridge.ledger import listing
+    from corral.bridge.ledger.operators import listing
 
     settings = load_settings()
     return with_ledger(
@@ -145,7 +145,7 @@ def list_requests(query: Query) -> dict[str, Any]:
 
 def _load_job(any_id: str) -> dict[str, Any]:
     from corral.bridge.encryption.outcomes import explain_event
-    from corral.bridge.ledger import admin, listing
+    from corral.bridge.ledger.operators import admin, listing
     from corral.bridge.webhooks.store import explain_delivery
 
     per_conversation = load_settings().order == "conversation"
@@ -175,7 +175,7 @@ def resolve(output: Output, job_id: str, note: str) -> None:
     Example:
       a2a-bridge resolve 0f3c… --note 'the agent has no such message'
     """
-    from corral.bridge.ledger import admin
+    from corral.bridge.ledger.operators import admin
 
     change_ledger(lambda ledger, by: admin.resolve(ledger, job_id, note, by=by))
     output.show({"ok": True, "job_id": job_id}, f"job {job_id} is resolved")
@@ -192,7 +192,7 @@ def cancel(output: Output, job_id: str) -> None:
     Example:
       a2a-bridge cancel 0f3c…
     """
-    from corral.bridge.ledger import admin
+    from corral.bridge.ledger.operators import admin
 
     outcome = change_ledger(lambda ledger, by: admin.cancel(ledger, job_id, by=by))
     text = "is cancelled" if outcome == "ended" else "will be cancelled by its worker"

@@ -18,7 +18,7 @@ def webhooks(output: Output) -> None:
     Example:
       a2a-bridge webhooks
     """
-    from corral.bridge.ledger.room_names import add_room_names
+    from corral.bridge.ledger.operators.room_names import add_room_names
     from corral.bridge.webhooks.store import list_hooks
 
     if click.get_current_context().invoked_subcommand:

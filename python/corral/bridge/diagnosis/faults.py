@@ -10,7 +10,7 @@ from corral.bridge.a2a.errors import OFFLINE_CODES
 from corral.bridge.connection import Connection
 from corral.bridge.diagnosis.spellings import check_spellings
 from corral.bridge.domain import Reason
-from corral.bridge.ledger import listing
+from corral.bridge.ledger.operators import listing
 from corral.bridge.settings import BridgeSettings
 from corral.core.clock import wall_ms
 from corral.core.diagnosis import health

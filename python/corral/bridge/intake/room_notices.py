@@ -23,9 +23,9 @@ from corral.bridge.intake.command_replies import AgentProfile, Invocation
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.pull_overview import PullOverview
 from corral.bridge.issues.command import IssueCommand
-from corral.bridge.ledger import offers
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_commands
+from corral.bridge.ledger.operators import offers
 from corral.bridge.ledger.queue import steering
 from corral.bridge.ledger.queue.waits import Waits
 from corral.bridge.ledger.transactions import pull_stops

@@ -18,8 +18,8 @@ from mautrix.errors import MatrixConnectionError
 from pydantic import BaseModel, ConfigDict
 
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import declared as ledger
 from corral.bridge.ledger.database import Target
+from corral.bridge.ledger.operators import declared as ledger
 from corral.bridge.matrix.api import Api, HomeserverError, read_optional
 from corral.bridge.matrix.directory import ALERTS_ROOM_NAME, DECLARED_CHAT
 from corral.bridge.matrix.fields import as_dict, as_list

@@ -1,9 +1,9 @@
 """Operator commands for schedules. They show no text of a schedule."""
 
 from corral.bridge.connection import Connection
-from corral.bridge.ledger.admin import Row, to_json
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.room_names import add_room_names
+from corral.bridge.ledger.operators.admin import Row, to_json
+from corral.bridge.ledger.operators.room_names import add_room_names
 from corral.bridge.ledger.schedules import store, texts
 from corral.bridge.ledger.schedules.schedule import Schedule
 from corral.bridge.ledger.schedules.store import SQL, ScheduleError

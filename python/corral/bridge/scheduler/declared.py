@@ -8,8 +8,8 @@ from typing import Any
 from corral.bridge import periodic
 from corral.bridge.chat import projects
 from corral.bridge.config.schedule_settings import ScheduleSettings
-from corral.bridge.ledger.admin import OPERATOR
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.operators.admin import OPERATOR
 from corral.bridge.ledger.schedules import store
 from corral.bridge.ledger.schedules.schedule import ScheduleState, Source, StopReason
 from corral.bridge.ledger.schedules.store import SQL

@@ -18,7 +18,7 @@ from corral.bridge.budgets import Scope
 from corral.bridge.domain import LIMITED_MAX_S
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
-from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ledger.operators.metrics import JobMetrics
 from corral.bridge.ledger.queue.lease import LeasedJob
 from corral.bridge.ledger.spending import budgets, costs
 from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers

@@ -15,7 +15,7 @@ from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.late_tasks import late
 from corral.bridge.ledger.late_tasks.late import SQL, Result
-from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ledger.operators.metrics import JobMetrics
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint

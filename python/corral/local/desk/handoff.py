@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.bridge.cli.jobs import with_ledger
-from corral.bridge.ledger import offers
+from corral.bridge.ledger.operators import offers
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.settings import load

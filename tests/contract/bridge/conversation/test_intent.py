@@ -2,8 +2,8 @@
 
 import pytest
 
-from corral.bridge.ledger import admin
 from corral.bridge.ledger.database import Ledger, Target
+from corral.bridge.ledger.operators import admin
 from corral.bridge.limits import PROMPT_SAFE_BYTES
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER, SEPARATE
 from tests.contract.bridge.conversation.deployment import ECHO

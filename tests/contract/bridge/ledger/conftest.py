@@ -12,8 +12,8 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge import service
-from corral.bridge.ledger import declared
 from corral.bridge.ledger.database import Target, connect
+from corral.bridge.ledger.operators import declared
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.local.servers.postgres import PostgresServer, find_postgres
 from tests import suites

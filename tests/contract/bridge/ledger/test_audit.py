@@ -15,9 +15,9 @@ from corral.bridge import periodic
 from corral.bridge.domain import Limits
 from corral.bridge.errors import JobStateError
 from corral.bridge.incoming import Cancel, Redaction, Refusal
-from corral.bridge.ledger import admin, explanations
 from corral.bridge.ledger.database import Ledger, Target
-from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ledger.operators import admin, explanations
+from corral.bridge.ledger.operators.metrics import JobMetrics
 from corral.bridge.ports import AuthFailed, NotSent, TooLarge, Unreachable
 from corral.core import logs
 from corral.core.metrics import Metrics

@@ -10,7 +10,7 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.diagnosis import faults
 from corral.bridge.incoming import Mention
-from corral.bridge.ledger import admin, explanations, listing
+from corral.bridge.ledger.operators import admin, explanations, listing
 from corral.bridge.ledger.queue import automatic_retries
 from corral.bridge.scheduler import loop
 from corral.bridge.scheduler.automatic_retries import _list_turn

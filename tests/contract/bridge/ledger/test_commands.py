@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from corral.bridge.ledger import offers
+from corral.bridge.ledger.operators import offers
 from corral.bridge.ledger.queue import steering
 from corral.bridge.ports import Card, Unreachable
 from corral.core.chat.commands import CANCEL, COMMANDS, AgentKind, Follows, Handler

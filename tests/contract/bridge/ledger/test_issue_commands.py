@@ -9,8 +9,8 @@ from corral.bridge import ports
 from corral.bridge.intake import room_notices
 from corral.bridge.issues import arguments, lists
 from corral.bridge.issues import command as issue_command
-from corral.bridge.ledger import admin, explanations, listing
 from corral.bridge.ledger.issue_tasks import issues
+from corral.bridge.ledger.operators import admin, explanations, listing
 from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind
 from corral.core.diagnosis.listing import Query

@@ -5,7 +5,7 @@ from datetime import timedelta
 from corral.bridge.doctor.status import read_status
 from corral.bridge.domain import TERMINAL_STATE_OF, Limits, Reason
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.listing import LEDGER, list_requests
+from corral.bridge.ledger.operators.listing import LEDGER, list_requests
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.settings import BridgeSettings
 from corral.core.clock import wall_ms

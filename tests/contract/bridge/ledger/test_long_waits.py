@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from corral.bridge.ledger.admin import SQL
+from corral.bridge.ledger.operators.admin import SQL
 from tests.contract.bridge.ledger.chat import edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.contract.bridge.ledger.test_listing import states

@@ -15,9 +15,10 @@ import pytest
 from corral.bridge import ids
 from corral.bridge.domain import Limits
 from corral.bridge.errors import JobStateError, NoSuchJobError
-from corral.bridge.ledger import admin, database
+from corral.bridge.ledger import database
 from corral.bridge.ledger.database import KNOWN, Ledger, Target, connection
-from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ledger.operators import admin
+from corral.bridge.ledger.operators.metrics import JobMetrics
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.worker.late_output import LateWatcher
 from corral.core.metrics import Metrics

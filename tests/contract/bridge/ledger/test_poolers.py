@@ -10,9 +10,9 @@ import pytest
 
 from corral.bridge.doctor.collect import ledger_facts
 from corral.bridge.errors import PooledError
-from corral.bridge.ledger import admin
 from corral.bridge.ledger.database import Ledger, Target, check_sessions, connect, connection
 from corral.bridge.ledger.leader_lock import Replica
+from corral.bridge.ledger.operators import admin
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.chat import InProcessBridge

@@ -9,7 +9,7 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.chat import pull_texts
 from corral.bridge.intake import room_notices
-from corral.bridge.ledger import admin
+from corral.bridge.ledger.operators import admin
 from corral.bridge.ledger.transactions import pull_stops
 from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from corral.bridge import service
-from corral.bridge.ledger import listing, room_names
+from corral.bridge.ledger.operators import listing, room_names
 from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.ports import Unreachable

@@ -9,7 +9,7 @@ from corral.bridge import ports
 from corral.bridge.budgets import Budgets
 from corral.bridge.cli.budgets import _format_row as format_budget
 from corral.bridge.intake.retries import GO_ON
-from corral.bridge.ledger import listing
+from corral.bridge.ledger.operators import listing
 from corral.bridge.ledger.queue import dependents
 from corral.bridge.ledger.spending.budgets import list_budgets
 from corral.core.clock import wall_ms

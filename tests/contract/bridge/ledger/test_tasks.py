@@ -9,7 +9,8 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.a2a import queries
 from corral.bridge.intake import room_notices
-from corral.bridge.ledger import admin, background, explanations
+from corral.bridge.ledger import background
+from corral.bridge.ledger.operators import admin, explanations
 from corral.bridge.ledger.queue import dependents
 from corral.bridge.ledger.transactions import conversations
 from corral.bridge.worker import steering

@@ -16,7 +16,7 @@ import pytest
 
 from corral.bridge.config.webhook_settings import BODY_MAX_BYTES, HookSettings
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import admin
+from corral.bridge.ledger.operators import admin
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks import store as webhooks

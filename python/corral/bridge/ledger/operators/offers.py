@@ -6,7 +6,7 @@ from typing import Final
 from corral.bridge import ids
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.room_names import add_room_names
+from corral.bridge.ledger.operators.room_names import add_room_names
 from corral.core.ids import new_uuid
 from corral.core.sqlfiles import load_sql
 

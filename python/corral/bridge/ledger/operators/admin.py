@@ -8,8 +8,8 @@ from corral.bridge import ids
 from corral.bridge.domain import TERMINAL, ControlKind, State
 from corral.bridge.errors import JobStateError, NoSuchJobError
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.explanations import OPERATOR as OPERATOR  # noqa: PLC0414  re-exported
-from corral.bridge.ledger.explanations import explain_job as explain_job  # noqa: PLC0414  re-exported
+from corral.bridge.ledger.operators.explanations import OPERATOR as OPERATOR  # noqa: PLC0414  re-exported
+from corral.bridge.ledger.operators.explanations import explain_job as explain_job  # noqa: PLC0414  re-exported
 from corral.bridge.ledger.transactions import audit
 from corral.core.sqlfiles import load_sql
 

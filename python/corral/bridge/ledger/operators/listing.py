@@ -7,7 +7,7 @@ from corral.bridge.errors import WaitingTaskError
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks.issue_texts import describe_wait
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
-from corral.bridge.ledger.room_names import add_room_names
+from corral.bridge.ledger.operators.room_names import add_room_names
 from corral.core.diagnosis.listing import (
     FAILURE_SHOWN_MS,
     OVERDUE_MS,
