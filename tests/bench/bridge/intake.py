@@ -10,8 +10,8 @@ import asyncpg
 
 from corral.bridge import ids
 from corral.bridge.incoming import Mention
-from corral.bridge.intake import events
-from corral.bridge.intake.mentions import Ghosts
+from corral.bridge.intake.parsing import events
+from corral.bridge.intake.parsing.mentions import Ghosts
 from corral.core.errors import UnavailableError
 from corral.core.sqlfiles import load_sql
 from corral.local.servers import wait

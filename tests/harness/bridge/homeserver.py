@@ -17,8 +17,8 @@ from aiohttp import web
 from corral.bridge.appservice.registration import Registration
 from corral.bridge.appservice.server import Intake, Options, runner
 from corral.bridge.incoming import Admission, Admitted, Committed, Incoming, Mention
-from corral.bridge.intake.events import Invite, Users
-from corral.bridge.intake.mentions import Ghosts
+from corral.bridge.intake.parsing.events import Invite, Users
+from corral.bridge.intake.parsing.mentions import Ghosts
 from corral.bridge.limits import Policy, Rate
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.core.metrics import Metrics

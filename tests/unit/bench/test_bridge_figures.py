@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from corral.bridge.incoming import Mention
-from corral.bridge.intake import events
+from corral.bridge.intake.parsing import events
 from corral.local.servers.matrix_client import shown
 from tests.bench.bridge import intake, jobs, main, report, rooms, stand
 from tests.bench.figures import take_medians

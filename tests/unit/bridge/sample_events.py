@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from corral.bridge.intake.events import Users
-from corral.bridge.intake.mentions import Ghosts
+from corral.bridge.intake.parsing.events import Users
+from corral.bridge.intake.parsing.mentions import Ghosts
 
 SERVER = "corral.test"
 SCOUT = f"@scout:{SERVER}"

@@ -13,7 +13,7 @@ from corral.bridge.account.earlier_replies import mark_answered
 from corral.bridge.account.session import SQL, Account, add_account
 from corral.bridge.account.sync import AccountSync, KeyReceiver
 from corral.bridge.account.timeline import Event
-from corral.bridge.intake.events import Invite
+from corral.bridge.intake.parsing.events import Invite
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.settings import BridgeSettings
 from corral.core import logs

@@ -27,7 +27,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.errors import BridgeError
 from corral.bridge.incoming import REFUSED
-from corral.bridge.intake.events import Invite
+from corral.bridge.intake.parsing.events import Invite
 from corral.bridge.ledger import restores
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.api import (

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from corral.bridge.intake.events import Invite
+from corral.bridge.intake.parsing.events import Invite
 from corral.bridge.matrix.sync import News, age_s
 from corral.bridge.ports import Forbidden, Problem
 from corral.core import logs

@@ -3,7 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
-from corral.bridge.intake import quotes, visibility
+from corral.bridge.intake import visibility
+from corral.bridge.intake.parsing import quotes
 from corral.bridge.intake.visibility import Event, Reader, is_edit
 from corral.bridge.matrix.fields import as_dict, as_list
 

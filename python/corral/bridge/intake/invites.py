@@ -9,7 +9,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, Protocol
 
-from corral.bridge.intake.events import Invite
+from corral.bridge.intake.parsing.events import Invite
 from corral.bridge.limits import Policy
 from corral.bridge.ports import (
     AuthFailed,

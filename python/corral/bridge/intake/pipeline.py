@@ -32,7 +32,6 @@ from corral.bridge.intake import (
     intents,
     offers,
     prompts,
-    quotes,
     recipients,
     retries,
     task_messages,
@@ -42,6 +41,7 @@ from corral.bridge.intake import (
 )
 from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.intents import Answer, Command, Request, Stop
+from corral.bridge.intake.parsing import quotes
 from corral.bridge.intake.recipients import Recipient, Via
 from corral.bridge.issues import arguments as issue_arguments
 from corral.bridge.ledger.schedules import commands as schedule_commands

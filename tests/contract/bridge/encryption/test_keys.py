@@ -13,7 +13,7 @@ from nio.crypto import SessionStore
 
 from corral.bridge.domain import Reason
 from corral.bridge.encryption.service import key_clients
-from corral.bridge.intake import events
+from corral.bridge.intake.parsing import events
 from corral.bridge.matrix.api import Api, HomeserverError
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER
 from corral.local.servers import wait

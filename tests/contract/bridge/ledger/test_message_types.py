@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from corral.bridge.encryption import attachments
-from corral.bridge.intake.quotes import ONLY_FALLBACK
+from corral.bridge.intake.parsing.quotes import ONLY_FALLBACK
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.contract.bridge.ledger.test_device_trust import Phone, start

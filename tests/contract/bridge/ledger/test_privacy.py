@@ -3,7 +3,7 @@
 import pytest
 
 from corral.bridge.encryption import protocol
-from corral.bridge.intake.quotes import UNREADABLE
+from corral.bridge.intake.parsing.quotes import UNREADABLE
 from tests.contract.bridge.ledger.chat import CAROL, DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import in_thread, reply

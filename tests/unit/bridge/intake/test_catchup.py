@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from corral.bridge.intake.catchup import AT_ONCE_MAX, CatchUp, Event, Options
-from corral.bridge.intake.events import Invite
+from corral.bridge.intake.parsing.events import Invite
 from corral.bridge.matrix.client import Problem
 from corral.bridge.matrix.sync import News
 from corral.bridge.ports import Forbidden, Unreachable

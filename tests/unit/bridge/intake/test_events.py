@@ -16,7 +16,7 @@ from corral.bridge.incoming import (
     Redaction,
     Refusal,
 )
-from corral.bridge.intake.events import Invite, classify, digest_events, extract_invites
+from corral.bridge.intake.parsing.events import Invite, classify, digest_events, extract_invites
 from corral.bridge.limits import AllowList, Policy, Rate
 from tests.unit.bridge.sample_events import (
     ALICE,
@@ -53,7 +53,7 @@ def test_events_of_unlisted_senders_and_rooms_are_not_parsed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Whatever it is, but for a redaction; and in a room that is not ours, whoever says it."""
-    monkeypatch.setattr("corral.bridge.intake.mentions.find", None)
+    monkeypatch.setattr("corral.bridge.intake.parsing.mentions.find", None)
     policy = Policy(Rate(0, 1), Rate(0, 1), senders=AllowList((ALICE,)), rooms=AllowList((ROOM,)))
     said = [
         event(text("@scout: look", mention=[SCOUT])),

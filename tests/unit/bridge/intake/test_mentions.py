@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from corral.bridge.intake import mentions
+from corral.bridge.intake.parsing import mentions
 from tests.unit.bridge.sample_events import GHOSTS, SCOUT
 
 PILL = f'<a href="https://matrix.to/#/{SCOUT}">'

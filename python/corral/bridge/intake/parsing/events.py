@@ -30,8 +30,8 @@ from corral.bridge.incoming import (
     Mention,
     Redaction,
 )
-from corral.bridge.intake import mentions, message_types, quotes
-from corral.bridge.intake.mentions import Ghosts
+from corral.bridge.intake.parsing import mentions, message_types, quotes
+from corral.bridge.intake.parsing.mentions import Ghosts
 from corral.bridge.matrix.fields import as_dict, as_id, as_text
 from corral.bridge.matrix.messages import AUTOMATED
 from corral.core.ids import digest

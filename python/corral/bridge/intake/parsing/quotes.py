@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.bridge.incoming import Attachment
-from corral.bridge.intake import mentions, message_types
+from corral.bridge.intake.parsing import mentions, message_types
 from corral.bridge.matrix.fields import as_dict, as_int, as_list, as_text
 from corral.core.text import storable
 

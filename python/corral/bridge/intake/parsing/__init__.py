@@ -1,0 +1,1 @@
+"""The parsing of events."""
