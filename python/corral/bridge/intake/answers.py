@@ -9,7 +9,7 @@ from typing import Any
 from corral.bridge.chat import keywords
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Mention
-from corral.bridge.intake.visibility import Reader
+from corral.bridge.intake.rooms.visibility import Reader
 from corral.bridge.ledger.transactions.conversations import Conversations, Link
 
 _QUESTION_MARKS = "?\N{FULLWIDTH QUESTION MARK}\N{ARABIC QUESTION MARK}"

@@ -15,11 +15,11 @@ from corral.bridge.chat import keywords, stop_phrases
 from corral.bridge.chat.room_text import RoomText, read_room_text
 from corral.bridge.context_keys import find_task
 from corral.bridge.incoming import Classified, Mention, NoticeKind, RoomNotice
-from corral.bridge.intake import visibility
-from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.parsing import quotes
 from corral.bridge.intake.parsing.events import Message
 from corral.bridge.intake.parsing.mentions import Ghosts
+from corral.bridge.intake.rooms import visibility
+from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.ledger.transactions.conversations import Conversations, Link
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.directory import Room

@@ -5,9 +5,9 @@ import contextlib
 from typing import Any, Final
 
 from corral.bridge.incoming import Mention
-from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.parsing import mentions
-from corral.bridge.intake.visibility import Reader
+from corral.bridge.intake.rooms.lookups import Lookups
+from corral.bridge.intake.rooms.visibility import Reader
 from corral.bridge.ledger.transactions.conversations import Conversations
 from corral.core.errors import UnavailableError
 from corral.core.text import storable

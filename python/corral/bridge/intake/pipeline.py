@@ -37,12 +37,12 @@ from corral.bridge.intake import (
     task_messages,
     typos,
     unclear_messages,
-    visibility,
 )
 from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.intents import Answer, Command, Request, Stop
 from corral.bridge.intake.parsing import quotes
 from corral.bridge.intake.recipients import Recipient, Via
+from corral.bridge.intake.rooms import visibility
 from corral.bridge.issues import arguments as issue_arguments
 from corral.bridge.ledger.schedules import commands as schedule_commands
 from corral.bridge.ledger.schedules.commands import is_creation

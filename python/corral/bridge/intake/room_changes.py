@@ -6,8 +6,8 @@ from typing import Any
 from corral.bridge import ids
 from corral.bridge.incoming import NoticeKind, RoomNotice
 from corral.bridge.intake import guests
-from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.parsing.mentions import Ghosts
+from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
 

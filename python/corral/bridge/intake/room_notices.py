@@ -20,8 +20,8 @@ from corral.bridge.intake import command_replies, named_messages
 from corral.bridge.intake.background import notices as work_notices
 from corral.bridge.intake.background.notices import WorkNotices
 from corral.bridge.intake.command_replies import AgentProfile, Invocation
-from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.pull_overview import PullOverview
+from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.issues.command import IssueCommand
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_commands

@@ -3,8 +3,8 @@
 import nio
 import pytest
 
-from corral.bridge.intake.history import HEADING, INCOMPLETE
 from corral.bridge.intake.parsing.quotes import UNREADABLE
+from corral.bridge.intake.rooms.history import HEADING, INCOMPLETE
 from corral.bridge.matrix.messages import PLACEHOLDER
 from tests.contract.bridge.conversation.deployment import DIGEST, ECHO, SCRIBE
 from tests.contract.bridge.conversation.test_addressing import edit

@@ -6,8 +6,8 @@ import nio
 import pytest
 import pytest_asyncio
 
-from corral.bridge.intake.history import HEADING, INCOMPLETE
 from corral.bridge.intake.parsing.quotes import UNREADABLE
+from corral.bridge.intake.rooms.history import HEADING, INCOMPLETE
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER
 from corral.local.stack.topology import passable_base
 from tests.contract.bridge.conversation import (

@@ -9,9 +9,9 @@ from corral.bridge.budgets import Budget, Budgets, Scope
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.incoming import REFUSED
 from corral.bridge.intake.addressing import Addressing
-from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.parsing import events
 from corral.bridge.intake.parsing.mentions import Ghosts
+from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.ledger.late_tasks import late
 from corral.bridge.ledger.transactions.conversations import Conversations
 from corral.bridge.limits import AllowList, Policy, Rate

@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from corral.bridge.incoming import pack_attachments, unpack_attachments
-from corral.bridge.intake import lookups
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.parsing import events
+from corral.bridge.intake.rooms import lookups
 from corral.bridge.limits import Policy, Rate, RoomRules
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Unreachable

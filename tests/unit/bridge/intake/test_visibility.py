@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from corral.bridge.incoming import Mention
-from corral.bridge.intake.visibility import MEMBER, VISIBILITY, Reader
+from corral.bridge.intake.rooms.visibility import MEMBER, VISIBILITY, Reader
 from corral.bridge.matrix.fields import DECRYPTED
 from tests.unit.bridge.sample_events import ROOM, event, text
 

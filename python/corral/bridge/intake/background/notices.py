@@ -14,7 +14,7 @@ from corral.bridge.incoming import NoticeKind
 from corral.bridge.intake.background import rules, texts
 from corral.bridge.intake.background.rules import Speaker
 from corral.bridge.intake.command_replies import NO_REQUESTS
-from corral.bridge.intake.visibility import sent_ms
+from corral.bridge.intake.rooms.visibility import sent_ms
 from corral.bridge.ledger.background import SQL, Conversation
 from corral.bridge.ledger.spending import costs
 from corral.bridge.ledger.transactions import pull_stops

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from corral.bridge.intake.lookups import Lookups
+from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.limits import Policy
 from corral.bridge.matrix import portals
 from corral.bridge.matrix.fields import as_dict, as_id

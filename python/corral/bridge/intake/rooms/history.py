@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Final
 
-from corral.bridge.intake import visibility
 from corral.bridge.intake.parsing import quotes
-from corral.bridge.intake.visibility import Event, Reader, is_edit
+from corral.bridge.intake.rooms import visibility
+from corral.bridge.intake.rooms.visibility import Event, Reader, is_edit
 from corral.bridge.matrix.fields import as_dict, as_list
 
 HEADING: Final = "Recent messages in this room, oldest first:"

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral.bridge.incoming import Mention
-from corral.bridge.intake.lookups import Lookups
+from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_int, as_list
 
 Event = dict[str, Any]
