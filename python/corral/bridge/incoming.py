@@ -65,7 +65,7 @@ class Mention:
     reply_to: str | None = None
     thread_root: str | None = None
     traceparent: str | None = None
-    # Filled in by `intake.prompts`:
+    # Filled in by `intake.stages.prompts`:
     attachments: tuple[Attachment, ...] = ()
     quote: str = ""  # the message that this one replies to, formatted for the agent
     quoted_thread: str | None = None  # the thread of the ghost's message that it replies to

@@ -55,10 +55,10 @@ from corral.bridge.incoming import (
 )
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.joins import OpenJoins
-from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.intake.parsing import events
 from corral.bridge.intake.parsing.events import Invite, Users
 from corral.bridge.intake.rooms import remote_senders
+from corral.bridge.intake.stages.loops import LoopBreaker
 from corral.bridge.limits import Policy
 from corral.core import logs
 from corral.core.errors import CorralError

@@ -26,13 +26,14 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
-from corral.bridge.intake import edits, pipeline, recipients, task_messages
-from corral.bridge.intake.facts import Batch, age_s
+from corral.bridge.intake import edits, pipeline, task_messages
 from corral.bridge.intake.parsing import events, mentions
 from corral.bridge.intake.parsing.events import CANCEL_WORD, Users
-from corral.bridge.intake.recipients import Via
 from corral.bridge.intake.room_changes import RoomChanges
 from corral.bridge.intake.rooms.lookups import Lookups
+from corral.bridge.intake.stages import recipients
+from corral.bridge.intake.stages.facts import Batch, age_s
+from corral.bridge.intake.stages.recipients import Via
 from corral.bridge.ledger.transactions.conversations import Conversations
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_id

@@ -26,10 +26,10 @@ from corral.bridge.incoming import (
     RoomNotice,
 )
 from corral.bridge.intake import pipeline, typos
-from corral.bridge.intake.facts import Batch, age_s, find_direct_partner
 from corral.bridge.intake.parsing import events, mentions, quotes
 from corral.bridge.intake.parsing.events import Message
 from corral.bridge.intake.rooms import visibility
+from corral.bridge.intake.stages.facts import Batch, age_s, find_direct_partner
 from corral.bridge.ledger.schedules import commands as schedule_commands
 from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_id
 from corral.core.chat import commands

@@ -1,7 +1,7 @@
 """Turn `accept` or `decline`, in reply to a hand-off's offer, into its command."""
 
-from corral.bridge.intake.facts import Batch, Facts, find_direct_partner
 from corral.bridge.intake.parsing import quotes
+from corral.bridge.intake.stages.facts import Batch, Facts, find_direct_partner
 from corral.core.chat.spelling import complete_offer_reply
 
 

@@ -27,22 +27,13 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
-from corral.bridge.intake import (
-    access,
-    intents,
-    offers,
-    prompts,
-    recipients,
-    retries,
-    task_messages,
-    typos,
-    unclear_messages,
-)
-from corral.bridge.intake.facts import Batch, Facts
-from corral.bridge.intake.intents import Answer, Command, Request, Stop
+from corral.bridge.intake import offers, retries, task_messages, typos, unclear_messages
 from corral.bridge.intake.parsing import quotes
-from corral.bridge.intake.recipients import Recipient, Via
 from corral.bridge.intake.rooms import visibility
+from corral.bridge.intake.stages import access, intents, prompts, recipients
+from corral.bridge.intake.stages.facts import Batch, Facts
+from corral.bridge.intake.stages.intents import Answer, Command, Request, Stop
+from corral.bridge.intake.stages.recipients import Recipient, Via
 from corral.bridge.issues import arguments as issue_arguments
 from corral.bridge.ledger.schedules import commands as schedule_commands
 from corral.bridge.ledger.schedules.commands import is_creation

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from corral.bridge.chat import keywords
 from corral.bridge.incoming import NoticeKind, RoomNotice
-from corral.bridge.intake.facts import Facts, find_task_message
 from corral.bridge.intake.parsing.events import Message
+from corral.bridge.intake.stages.facts import Facts, find_task_message
 from corral.bridge.ledger.transactions.conversations import Link
 
 

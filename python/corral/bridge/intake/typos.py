@@ -8,9 +8,9 @@ from typing import Final
 
 from corral.bridge import ids
 from corral.bridge.incoming import NoticeKind, RoomNotice
-from corral.bridge.intake import recipients
-from corral.bridge.intake.facts import Batch, Facts, find_direct_partner
 from corral.bridge.intake.parsing import quotes
+from corral.bridge.intake.stages import recipients
+from corral.bridge.intake.stages.facts import Batch, Facts, find_direct_partner
 from corral.core.chat.commands import BY_SPELLING
 from corral.core.chat.spelling import correct_spelling, find_near_misses, is_call_for_help
 

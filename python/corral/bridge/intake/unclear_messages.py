@@ -3,8 +3,8 @@
 from typing import Final
 
 from corral.bridge.chat.room_text import RoomText, find_misplaced_command
-from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.parsing import message_types
+from corral.bridge.intake.stages.facts import Batch, Facts
 from corral.core.chat.commands import AgentKind, Command
 
 _MISPLACED: Final = (

@@ -5,7 +5,7 @@ import re
 import nio
 import pytest
 
-from corral.bridge.intake.thread_gaps import NOTE
+from corral.bridge.intake.stages.thread_gaps import NOTE
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER, QUESTION
 from corral.bridge.worker import hints
 from tests.contract.bridge.conversation.deployment import APPROVAL, ECHO, SCRIBE

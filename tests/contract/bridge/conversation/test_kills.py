@@ -5,7 +5,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from corral.bridge import crashpoints
-from corral.bridge.intake.thread_gaps import NOTE
+from corral.bridge.intake.stages.thread_gaps import NOTE
 from corral.bridge.ledger.database import Target
 from corral.core.crashpoints import registered
 from corral.local.servers import wait

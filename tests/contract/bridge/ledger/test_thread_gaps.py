@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.bridge.intake.thread_gaps import NOTE
+from corral.bridge.intake.stages.thread_gaps import NOTE
 from tests.contract.bridge.ledger.kit import BOB
 from tests.contract.bridge.ledger.stub_homeserver import refuse
 from tests.unit.bridge.sample_events import in_thread

@@ -7,7 +7,7 @@ import pytest
 
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Mention, NoticeKind, Refusal, RoomNotice
-from corral.bridge.intake.loops import LoopBreaker
+from corral.bridge.intake.stages.loops import LoopBreaker
 
 GHOST, ROOM, ANN, BOB = "@scout:x", "!room:x", "@ann:x", "@bob:x"
 

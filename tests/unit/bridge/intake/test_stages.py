@@ -6,11 +6,11 @@ import pytest
 
 from corral.bridge.chat import approvals
 from corral.bridge.incoming import REFUSED
-from corral.bridge.intake.access import find_refusal
-from corral.bridge.intake.facts import Facts
-from corral.bridge.intake.intents import Answer, Command, Request, Stop, interpret_message
 from corral.bridge.intake.parsing.events import parse_message
-from corral.bridge.intake.recipients import Recipient, Via, find_recipients
+from corral.bridge.intake.stages.access import find_refusal
+from corral.bridge.intake.stages.facts import Facts
+from corral.bridge.intake.stages.intents import Answer, Command, Request, Stop, interpret_message
+from corral.bridge.intake.stages.recipients import Recipient, Via, find_recipients
 from corral.bridge.ledger.transactions.conversations import Link
 from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
 from corral.bridge.matrix.directory import Room

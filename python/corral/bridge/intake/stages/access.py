@@ -2,7 +2,7 @@
 
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import REFUSED
-from corral.bridge.intake.facts import Facts
+from corral.bridge.intake.stages.facts import Facts
 from corral.bridge.limits import Policy, RoomRules
 
 

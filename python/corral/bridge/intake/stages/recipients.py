@@ -19,9 +19,9 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from corral.bridge.chat import keywords
-from corral.bridge.intake.facts import Facts, find_direct_partner
 from corral.bridge.intake.parsing import mentions, quotes
 from corral.bridge.intake.parsing.mentions import Ghosts
+from corral.bridge.intake.stages.facts import Facts, find_direct_partner
 from corral.bridge.limits import RoomRules
 from corral.core.chat import commands
 from corral.core.chat.commands import Handler

@@ -3,9 +3,9 @@
 from collections.abc import Collection
 from typing import Final
 
-from corral.bridge.intake.facts import Batch
 from corral.bridge.intake.rooms import visibility
 from corral.bridge.intake.rooms.visibility import Reader
+from corral.bridge.intake.stages.facts import Batch
 
 NOTE: Final = (
     "[Other messages of this thread were left out. Say so if you need them. The operator's "

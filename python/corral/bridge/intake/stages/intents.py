@@ -6,9 +6,9 @@ An edit is interpreted as its new text would be; `edits` then relates that to th
 from dataclasses import dataclass
 
 from corral.bridge.chat import approvals, keywords
-from corral.bridge.intake.facts import Facts
 from corral.bridge.intake.parsing import quotes
-from corral.bridge.intake.recipients import Recipient, Via
+from corral.bridge.intake.stages.facts import Facts
+from corral.bridge.intake.stages.recipients import Recipient, Via
 from corral.bridge.ledger.transactions.conversations import Link
 from corral.core.chat import commands
 

@@ -6,14 +6,14 @@ from typing import Any
 from corral.bridge.chat import keywords
 from corral.bridge.context_keys import ContextKey
 from corral.bridge.incoming import UNTRUSTED, Mention
-from corral.bridge.intake import answers, thread_gaps
-from corral.bridge.intake.facts import Batch, Facts, find_direct_partner
-from corral.bridge.intake.intents import Answer, Command, Request
 from corral.bridge.intake.parsing import mentions, quotes
 from corral.bridge.intake.parsing.mentions import Ghosts
-from corral.bridge.intake.recipients import Recipient, Via
 from corral.bridge.intake.rooms import history, visibility
 from corral.bridge.intake.rooms.visibility import Reader
+from corral.bridge.intake.stages import answers, thread_gaps
+from corral.bridge.intake.stages.facts import Batch, Facts, find_direct_partner
+from corral.bridge.intake.stages.intents import Answer, Command, Request
+from corral.bridge.intake.stages.recipients import Recipient, Via
 from corral.bridge.ledger.transactions.conversations import Link
 from corral.bridge.limits import PROMPT_DEFAULT_BYTES, PROMPT_SAFE_BYTES, Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
