@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from corral.bridge.intake.retries import GO_ON
+from corral.bridge.intake.commands.retries import GO_ON
 from corral.bridge.worker.steps import SILENT
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.cowboy import RUNNER

@@ -26,7 +26,8 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
-from corral.bridge.intake import edits, pipeline, task_messages
+from corral.bridge.intake import edits, pipeline
+from corral.bridge.intake.commands import task_messages
 from corral.bridge.intake.parsing import events, mentions
 from corral.bridge.intake.parsing.events import CANCEL_WORD, Users
 from corral.bridge.intake.room_changes import RoomChanges

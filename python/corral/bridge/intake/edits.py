@@ -25,7 +25,8 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
-from corral.bridge.intake import pipeline, typos
+from corral.bridge.intake import pipeline
+from corral.bridge.intake.commands import typos
 from corral.bridge.intake.parsing import events, mentions, quotes
 from corral.bridge.intake.parsing.events import Message
 from corral.bridge.intake.rooms import visibility

@@ -27,7 +27,7 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
-from corral.bridge.intake import offers, retries, task_messages, typos, unclear_messages
+from corral.bridge.intake.commands import offers, retries, task_messages, typos, unclear_messages
 from corral.bridge.intake.parsing import quotes
 from corral.bridge.intake.rooms import visibility
 from corral.bridge.intake.stages import access, intents, prompts, recipients

@@ -9,8 +9,9 @@ import time
 from corral.bridge import ids
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Admission, Classified, Incoming, Mention, NoticeKind, Refusal
-from corral.bridge.intake import pipeline, retries
+from corral.bridge.intake import pipeline
 from corral.bridge.intake.addressing import Addressing
+from corral.bridge.intake.commands import retries
 from corral.bridge.ledger.schedules.schedule import Schedule
 from corral.bridge.matrix.fields import as_dict
 from corral.core.errors import UnavailableError

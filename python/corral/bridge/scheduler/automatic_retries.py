@@ -11,7 +11,7 @@ from corral.bridge.chat import retry_policy
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RATE_LIMITS, Limits, Reason
 from corral.bridge.incoming import Mention, Refusal
-from corral.bridge.intake.retries import GO_ON
+from corral.bridge.intake.commands.retries import GO_ON
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.queue import automatic_retries, dependents, unprompted
 from corral.bridge.ledger.spending import budgets

@@ -8,7 +8,7 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.budgets import Budgets
 from corral.bridge.cli.budgets import _format_row as format_budget
-from corral.bridge.intake.retries import GO_ON
+from corral.bridge.intake.commands.retries import GO_ON
 from corral.bridge.ledger.operators import listing
 from corral.bridge.ledger.queue import dependents
 from corral.bridge.ledger.spending.budgets import list_budgets

@@ -9,7 +9,7 @@ from corral.bridge.chat import keywords
 from corral.bridge.chat.retry_policy import has_slash_command
 from corral.bridge.chat.room_text import read_room_text
 from corral.bridge.incoming import Mention, NoticeKind, RoomNotice
-from corral.bridge.intake import unclear_messages
+from corral.bridge.intake.commands import unclear_messages
 from corral.bridge.intake.parsing import events, mentions
 from corral.bridge.intake.rooms.visibility import Reader
 from corral.bridge.intake.stages.facts import Batch, Facts

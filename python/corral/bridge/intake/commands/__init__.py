@@ -1,0 +1,1 @@
+"""The recognition of commands."""
