@@ -30,7 +30,7 @@ from corral.bridge.errors import LedgerError
 from corral.bridge.intake import catchup
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.catchup import CatchUp
-from corral.bridge.intake.invites import InviteHandler
+from corral.bridge.intake.membership.invites import InviteHandler
 from corral.bridge.intake.parsing import events
 from corral.bridge.intake.parsing.mentions import Ghosts
 from corral.bridge.intake.room_notices import RoomNotices

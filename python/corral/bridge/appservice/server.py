@@ -54,7 +54,7 @@ from corral.bridge.incoming import (
     RoomNotice,
 )
 from corral.bridge.intake.addressing import Addressing
-from corral.bridge.intake.joins import OpenJoins
+from corral.bridge.intake.membership.joins import OpenJoins
 from corral.bridge.intake.parsing import events
 from corral.bridge.intake.parsing.events import Invite, Users
 from corral.bridge.intake.rooms import remote_senders

@@ -28,9 +28,9 @@ from corral.bridge.incoming import (
 )
 from corral.bridge.intake import edits, pipeline
 from corral.bridge.intake.commands import task_messages
+from corral.bridge.intake.membership.room_changes import RoomChanges
 from corral.bridge.intake.parsing import events, mentions
 from corral.bridge.intake.parsing.events import CANCEL_WORD, Users
-from corral.bridge.intake.room_changes import RoomChanges
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.intake.stages import recipients
 from corral.bridge.intake.stages.facts import Batch, age_s

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import web
 
 from corral.bridge import ports
-from corral.bridge.intake import joins
+from corral.bridge.intake.membership import joins
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, ROOM
 from tests.contract.bridge.ledger.stub_homeserver import refuse

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from corral.bridge.intake.invites import CONCURRENCY, InviteHandler
+from corral.bridge.intake.membership.invites import CONCURRENCY, InviteHandler
 from corral.bridge.intake.parsing.events import Invite
 from corral.bridge.limits import AllowList, Policy, Rate
 from corral.bridge.ports import AuthFailed, Forbidden, Joined, JoinResult, Limited, Unreachable

@@ -5,7 +5,7 @@ from typing import Any
 
 from corral.bridge import ids
 from corral.bridge.incoming import NoticeKind, RoomNotice
-from corral.bridge.intake import guests
+from corral.bridge.intake.membership import guests
 from corral.bridge.intake.parsing.mentions import Ghosts
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.limits import Policy, RoomRules

@@ -1,0 +1,1 @@
+"""Invitations, joins and guests."""
