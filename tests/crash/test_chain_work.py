@@ -9,8 +9,8 @@ import pytest_asyncio
 from nio import EnableEncryptionBuilder
 
 from corral.bridge import crashpoints
-from corral.bridge.intake.background import texts
 from corral.bridge.intake.commands.retries import GO_ON
+from corral.bridge.intake.notices.background import texts
 from corral.local.servers.redis import write_private
 from corral.local.servers.wait import until_async, until_true
 from corral.local.stack.bridge import BRIDGE

@@ -3,10 +3,10 @@
 from collections.abc import Awaitable, Callable
 
 from corral.bridge.a2a.queries import Queries
-from corral.bridge.intake.background.notices import WorkNotices
-from corral.bridge.intake.command_replies import AgentProfile
-from corral.bridge.intake.pull_overview import PullOverview
-from corral.bridge.intake.room_notices import RoomNotices
+from corral.bridge.intake.notices.background.notices import WorkNotices
+from corral.bridge.intake.notices.command_replies import AgentProfile
+from corral.bridge.intake.notices.pull_overview import PullOverview
+from corral.bridge.intake.notices.room_notices import RoomNotices
 from corral.bridge.issues.command import IssueCommand
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.client import MatrixRooms

@@ -31,9 +31,9 @@ from corral.bridge.intake import catchup
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.catchup import CatchUp
 from corral.bridge.intake.membership.invites import InviteHandler
+from corral.bridge.intake.notices.room_notices import RoomNotices
 from corral.bridge.intake.parsing import events
 from corral.bridge.intake.parsing.mentions import Ghosts
-from corral.bridge.intake.room_notices import RoomNotices
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.intake.stages.loops import LoopBreaker
 from corral.bridge.intake.timed_retries import admit_retry, read_request

@@ -3,8 +3,8 @@
 import pytest
 
 from corral.bridge.a2a.queries import Work
-from corral.bridge.intake.background import rules, texts
-from corral.bridge.intake.background.rules import Speaker
+from corral.bridge.intake.notices.background import rules, texts
+from corral.bridge.intake.notices.background.rules import Speaker
 from corral.bridge.ledger.background import Conversation
 from corral.core.wire import work
 from corral.core.wire.work import Entry, WorkKind

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import crashpoints, ports
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.bridge.ledger.queue import waits as notices
 from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
 from corral.bridge.worker import cancellations, poll, waits

@@ -10,7 +10,7 @@ from aiohttp import web
 from corral.bridge.alerts import operator_room, outages, probes, rules
 from corral.bridge.diagnosis.faults import SQL, check_health
 from corral.bridge.doctor.status import read_status
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.bridge.webhooks import server as webhook_server
 from corral.core.diagnosis.findings import fault
 from corral.overview.lines import format_status

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
-from corral.bridge.intake.background import texts
+from corral.bridge.intake.notices.background import texts
 from corral.bridge.ledger.database import connection
 from corral.core.wire import work
 from corral.core.wire.work import Action, Entry, Fate, WorkKind

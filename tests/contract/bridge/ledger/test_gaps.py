@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from corral.bridge.account import doctor, gaps, timeline
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger import test_accounts
 from tests.contract.bridge.ledger.chat import DIRECT, PATIENCE_S, SCOUT

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.bridge.issues import arguments, lists
 from corral.bridge.issues import command as issue_command
 from corral.bridge.ledger.issue_tasks import issues

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from corral.bridge.crashpoints import PREPARED
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.bridge.issues import command, endings, scheduler
 from corral.bridge.ledger.issue_tasks import issues
 from corral.bridge.scheduler import loop

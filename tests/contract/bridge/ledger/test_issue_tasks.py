@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.bridge.issues import pull_search, scheduler
 from corral.bridge.ledger import restores
 from corral.bridge.ledger.issue_tasks import issue_texts, issues

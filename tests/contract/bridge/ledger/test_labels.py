@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from corral.bridge import ports
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.core.wire.issues import LabelEvent, LabelKind
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, BOB

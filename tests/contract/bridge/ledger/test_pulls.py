@@ -8,7 +8,7 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.chat import pull_texts
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.bridge.ledger.operators import admin
 from corral.bridge.ledger.transactions import pull_stops
 from corral.bridge.scheduler import loop

@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from corral.bridge import ports
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.bridge.worker import cancellations
 from corral.core.wire import issues as wire
 from corral.core.wire.costs import TaskCost

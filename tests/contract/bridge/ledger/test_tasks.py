@@ -8,7 +8,7 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.a2a import queries
-from corral.bridge.intake import room_notices
+from corral.bridge.intake.notices import room_notices
 from corral.bridge.ledger import background
 from corral.bridge.ledger.operators import admin, explanations
 from corral.bridge.ledger.queue import dependents

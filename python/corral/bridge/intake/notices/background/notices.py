@@ -11,9 +11,9 @@ from typing import Any, Final
 from corral.bridge import crashpoints
 from corral.bridge.a2a.queries import Queries, Report, Work
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.intake.background import rules, texts
-from corral.bridge.intake.background.rules import Speaker
-from corral.bridge.intake.command_replies import NO_REQUESTS
+from corral.bridge.intake.notices.background import rules, texts
+from corral.bridge.intake.notices.background.rules import Speaker
+from corral.bridge.intake.notices.command_replies import NO_REQUESTS
 from corral.bridge.intake.rooms.visibility import sent_ms
 from corral.bridge.ledger.background import SQL, Conversation
 from corral.bridge.ledger.spending import costs

@@ -16,11 +16,11 @@ from corral.bridge import crashpoints, periodic
 from corral.bridge.a2a.agent_cards import AgentCards
 from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.incoming import SIDE_NOTES, NoticeKind
-from corral.bridge.intake import command_replies, named_messages
-from corral.bridge.intake.background import notices as work_notices
-from corral.bridge.intake.background.notices import WorkNotices
-from corral.bridge.intake.command_replies import AgentProfile, Invocation
-from corral.bridge.intake.pull_overview import PullOverview
+from corral.bridge.intake.notices import command_replies, named_messages
+from corral.bridge.intake.notices.background import notices as work_notices
+from corral.bridge.intake.notices.background.notices import WorkNotices
+from corral.bridge.intake.notices.command_replies import AgentProfile, Invocation
+from corral.bridge.intake.notices.pull_overview import PullOverview
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.issues.command import IssueCommand
 from corral.bridge.ledger.database import Ledger
