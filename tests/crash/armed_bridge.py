@@ -18,7 +18,7 @@ from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.ports import Agents
-from corral.bridge.worker.context import AgentPolicy, Policy
+from corral.bridge.worker.job.context import AgentPolicy, Policy
 from corral.core import logs
 from tests.contract.bridge.ledger.bridge import make_coordinator
 from tests.harness import armed

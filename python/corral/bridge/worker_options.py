@@ -6,7 +6,7 @@ from corral.bridge.a2a.target import OAuthClient
 from corral.bridge.a2a.target import Target as AgentTarget
 from corral.bridge.ledger.queue.waits import Waits
 from corral.bridge.settings import AgentSettings, BridgeSettings
-from corral.bridge.worker.context import AgentPolicy, Policy
+from corral.bridge.worker.job.context import AgentPolicy, Policy
 
 
 def agent_targets(settings: BridgeSettings) -> dict[str, AgentTarget]:

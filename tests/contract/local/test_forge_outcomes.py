@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.bridge.worker.cancellations import CONFIRMED, UNCONFIRMED
+from corral.bridge.worker.job.cancellations import CONFIRMED, UNCONFIRMED
 from corral.local.servers import wait
 from tests.contract.compat.test_deployments import COMMIT, FORGE_CONFIG
 from tests.contract.local.kit import WAIT_S, Shell

@@ -46,7 +46,7 @@ from corral.bridge.ports import (
     Unreachable,
     Uploaded,
 )
-from corral.bridge.worker.homeserver import Homeserver
+from corral.bridge.worker.job.homeserver import Homeserver
 from corral.core.chat.grammar import parse_message
 from corral.core.wire.waits import Wait
 from corral.local.servers.wait import until_true

@@ -7,7 +7,7 @@ import pytest
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.origins import Origin
 from corral.bridge.ports import Unreachable
-from corral.bridge.worker.chats import describe_chat
+from corral.bridge.worker.job.chats import describe_chat
 from corral.core.wire.chats import digest_user
 
 ADA, BOB, SCOUT, ROOM = "@ada:a.test", "@bob:a.test", "@scout:a.test", "!room:a.test"

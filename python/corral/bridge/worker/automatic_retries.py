@@ -12,7 +12,7 @@ from corral.bridge.chat.retry_policy import Event, GiveUp
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Origin, Reason
 from corral.bridge.ledger.queue import automatic_retries, dependents
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core.chat.grammar import Kind
 from corral.core.failures import kinds, texts
 from corral.core.times.recurrence import find_zone

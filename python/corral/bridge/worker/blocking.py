@@ -6,8 +6,8 @@ import dataclasses
 from typing import Final
 
 from corral.bridge import ports
-from corral.bridge.worker import waits
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job import waits
+from corral.bridge.worker.job.context import JobRun
 from corral.bridge.worker.placeholder import send_placeholder
 from corral.bridge.worker.send_event import Undeliverable
 

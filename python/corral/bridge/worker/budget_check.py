@@ -12,7 +12,7 @@ from corral.bridge.ledger.spending import budgets
 from corral.bridge.origins import ISSUE_ORIGINS
 from corral.bridge.webhooks.store import allow_rerun
 from corral.bridge.worker import issue_pauses, issue_tasks
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core.crashpoints import crashpoint
 
 

@@ -24,10 +24,10 @@ from corral.bridge.ledger.spending import budgets, costs
 from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers
 from corral.bridge.webhooks.store import SQL as WEBHOOK_SQL
 from corral.bridge.worker import dispatch, slots
-from corral.bridge.worker.cancellations import OwedCancellations
-from corral.bridge.worker.context import AuthBackoff, JobRun, Policy
 from corral.bridge.worker.denials import DenialNotices
-from corral.bridge.worker.homeserver import Homeserver
+from corral.bridge.worker.job.cancellations import OwedCancellations
+from corral.bridge.worker.job.context import AuthBackoff, JobRun, Policy
+from corral.bridge.worker.job.homeserver import Homeserver
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql

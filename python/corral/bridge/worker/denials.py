@@ -13,8 +13,8 @@ from corral.bridge.ledger.worker_lock import SQL
 from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.worker import hints
-from corral.bridge.worker.context import AuthBackoff, Policy
-from corral.bridge.worker.homeserver import Homeserver
+from corral.bridge.worker.job.context import AuthBackoff, Policy
+from corral.bridge.worker.job.homeserver import Homeserver
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql

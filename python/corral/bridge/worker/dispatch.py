@@ -7,7 +7,7 @@ from corral.bridge.errors import LeaseLostError, LedgerError
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.transactions import audit
 from corral.bridge.worker import follow_ups, poll, reply, submit
-from corral.bridge.worker.context import JobRun, Released
+from corral.bridge.worker.job.context import JobRun, Released
 from corral.core import logs
 
 _log = logs.get("bridge.worker")

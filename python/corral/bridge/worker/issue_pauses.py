@@ -16,7 +16,7 @@ from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET, OBSTACLE_PREFIX,
 from corral.bridge.ledger.queue.jobs import Change
 from corral.bridge.ledger.queue.lease import failure_details, failure_facts
 from corral.bridge.origins import ISSUE_ORIGINS
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core.crashpoints import crashpoint
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs

@@ -18,7 +18,7 @@ from corral.bridge.ledger.issue_tasks.issue_runs import (
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.jobs import Change
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core.wire.issues import Obstacle
 
 RETRY: Final = timedelta(seconds=1)

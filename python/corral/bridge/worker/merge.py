@@ -4,8 +4,8 @@ from corral.bridge.domain import may_share_turn
 from corral.bridge.incoming import pack_attachments, unpack_attachments
 from corral.bridge.ledger.transactions import audit
 from corral.bridge.limits import FILES_MAX, PROMPT_SAFE_BYTES
-from corral.bridge.worker import preflight
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job import preflight
+from corral.bridge.worker.job.context import JobRun
 
 
 async def merge_waiting(run: JobRun) -> None:

@@ -9,7 +9,7 @@ from corral.bridge.domain import Origin
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import background
 from corral.bridge.worker.budget_check import find_exhausted
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core.failures.kinds import Kind
 
 

@@ -3,7 +3,7 @@
 from corral.bridge import crashpoints
 from corral.bridge.ids import Stage
 from corral.bridge.worker import automatic_retries, send_event
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core.crashpoints import crashpoint
 
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 from typing import Final
 
 from corral.bridge.ports import Forbidden, Problem, Reader
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.bridge.worker.send_event import retry_request
 
 RETRY_SHARE: Final = 0.1  # of the time waited so far

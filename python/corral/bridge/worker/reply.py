@@ -27,7 +27,6 @@ from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
 from corral.bridge.ports import Artifact, Content, Place, Reader
 from corral.bridge.worker import (
     automatic_retries,
-    cancellations,
     controls,
     earlier_posts,
     endings,
@@ -35,7 +34,8 @@ from corral.bridge.worker import (
     own_turns,
     progress,
 )
-from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
+from corral.bridge.worker.job import cancellations
+from corral.bridge.worker.job.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.readers import check_asker
 from corral.bridge.worker.send_event import (
     REFUSED_UPLOAD,

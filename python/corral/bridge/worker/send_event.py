@@ -15,8 +15,8 @@ from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.matrix.render_budget import run_renderer
-from corral.bridge.worker.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, JobRun
-from corral.bridge.worker.preflight import FRESH_JOB_S, may_speak
+from corral.bridge.worker.job.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, JobRun
+from corral.bridge.worker.job.preflight import FRESH_JOB_S, may_speak
 from corral.core import logs
 
 FAULT: Final = "fault_"

@@ -14,8 +14,8 @@ from corral.bridge.ledger.queue import steering
 from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.ledger.queue.steering import Facts, Steering
 from corral.bridge.ledger.transactions import audit
-from corral.bridge.worker.chats import describe_chat
-from corral.bridge.worker.context import JobRun, Released, pack_artifacts
+from corral.bridge.worker.job.chats import describe_chat
+from corral.bridge.worker.job.context import JobRun, Released, pack_artifacts
 from corral.core.chat import commands
 from corral.core.chat.commands import AgentKind
 from corral.core.chat.grammar import Kind

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from corral.bridge.ports import TaskView
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core.text import fit_code_span, storable
 from corral.core.times.recurrence import find_zone
 from corral.core.wire.status_facts import Todo

@@ -27,17 +27,15 @@ from corral.bridge.worker import (
     blocking,
     budget_check,
     budget_stops,
-    cancellations,
     follow_ups,
     issue_tasks,
     merge,
-    preflight,
     repeats,
     steering,
-    waits,
 )
-from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
-from corral.bridge.worker.timeouts import choose_timeouts, read_timeouts
+from corral.bridge.worker.job import cancellations, preflight, waits
+from corral.bridge.worker.job.context import AgentPolicy, JobRun, Released, pack_artifacts
+from corral.bridge.worker.job.timeouts import choose_timeouts, read_timeouts
 from corral.bridge.worker.usage_limits import explain_reset
 from corral.core.crashpoints import crashpoint
 from corral.core.diagnosis import health

@@ -5,7 +5,7 @@ import math
 from typing import Final, cast
 
 from corral.bridge.ports import Card, Subscriptions
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core import logs
 from corral.core.backoff import Backoff
 

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from datetime import UTC, datetime, timedelta
 
-from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.job.context import JobRun
 from corral.core.failures.texts import format_reset
 from corral.core.times.recurrence import ONCE, Recurrence, RecurrenceError, find_zone, parse_whole
 

@@ -11,8 +11,8 @@ from corral.bridge.incoming import Admitted, Classified
 from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.ledger.worker_lock import Session
-from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Clients, Coordinator
+from corral.bridge.worker.job.context import AgentPolicy, Policy
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.kit import incoming
 from tests.harness.bridge.peers import Contents, StubPeers

@@ -15,7 +15,7 @@ from corral.bridge.ports import (
     TaskView,
     Unreachable,
 )
-from corral.bridge.worker.context import AgentPolicy
+from corral.bridge.worker.job.context import AgentPolicy
 from corral.bridge.worker.progress import ASKING
 from corral.bridge.worker.questions import STILL_WAITING
 from corral.bridge.worker.reply import RETRY_OFFER

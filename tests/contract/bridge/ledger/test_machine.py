@@ -20,7 +20,7 @@ from corral.bridge.ports import (
     TooLarge,
     Unreachable,
 )
-from corral.bridge.worker.context import AgentPolicy, AuthBackoff
+from corral.bridge.worker.job.context import AgentPolicy, AuthBackoff
 from corral.bridge.worker.progress import ASKING
 from corral.bridge.worker.reply import RETRY_OFFER
 from corral.local.servers.wait import until_true
@@ -168,7 +168,7 @@ async def test_an_auth_failure_expires(
     pauses = AuthBackoff()
     pauses.pause("scout", -1.0)
     assert pauses.failing == ["scout"]  # the next try may be refused, too
-    monkeypatch.setattr("corral.bridge.worker.context.AUTH_FAILURE_TTL_S", 0.5)
+    monkeypatch.setattr("corral.bridge.worker.job.context.AUTH_FAILURE_TTL_S", 0.5)
     assert pauses.failing == []
 
 

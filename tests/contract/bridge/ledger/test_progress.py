@@ -7,7 +7,7 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.worker import progress, steps
-from corral.bridge.worker.homeserver import Homeserver
+from corral.bridge.worker.job.homeserver import Homeserver
 from corral.core.wire.status_facts import Failure, Todo
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, ROOM

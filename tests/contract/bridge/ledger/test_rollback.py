@@ -16,7 +16,7 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.intake.notices import room_notices
-from corral.bridge.worker import cancellations
+from corral.bridge.worker.job import cancellations
 from corral.core.wire import issues as wire
 from corral.core.wire.costs import TaskCost
 from corral.core.wire.status_facts import Failure

@@ -11,7 +11,7 @@ from corral.bridge import ids, ports
 from corral.bridge.domain import Limits
 from corral.bridge.incoming import Cancel, NoticeKind, RoomNotice
 from corral.bridge.worker import blocking
-from corral.bridge.worker.context import AgentPolicy
+from corral.bridge.worker.job.context import AgentPolicy
 from corral.core.wire import a2a
 from corral.cowboy.domain import Outcome
 from corral.local.agents.a2a_echo import EchoAgent

@@ -4,7 +4,7 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.domain import Limits, ScheduleLimits
-from corral.bridge.worker import waits
+from corral.bridge.worker.job import waits
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, BOB, mention

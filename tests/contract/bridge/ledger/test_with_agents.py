@@ -11,7 +11,7 @@ from corral.bridge.a2a import target as a2a
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.ledger.database import Target
 from corral.bridge.ports import Card, CardResult, Refused, SendResult, Submission, Unreachable
-from corral.bridge.worker.context import AgentPolicy
+from corral.bridge.worker.job.context import AgentPolicy
 from corral.bridge.worker.reply import RETRY_OFFER
 from corral.gateway.domain import Limits, Send, State
 from corral.gateway.store import Caller
@@ -175,7 +175,7 @@ async def test_task_that_the_bridge_gives_up_makes_room_at_the_gateway(
     one_target, tmp_path, token, monkeypatch
 ):
     monkeypatch.setattr(
-        "corral.bridge.worker.cancellations.STOP_WAIT_S", 0
+        "corral.bridge.worker.job.cancellations.STOP_WAIT_S", 0
     )  # the stub confirms none
     url = f"unix:{tmp_path / 'socket'}:/a2a/scout/"
     policy = AgentPolicy(task_timeout_s=0.5)

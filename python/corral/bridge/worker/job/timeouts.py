@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from corral.bridge import ports
-from corral.bridge.worker.context import AgentPolicy, JobRun
+from corral.bridge.worker.job.context import AgentPolicy, JobRun
 from corral.core.wire.a2a import TIMEOUT_MARGIN_S
 
 BACKSTOP_S: Final = 86_400.0  # beyond a limit that the gateway or its runner enforces

@@ -13,8 +13,8 @@ from corral.bridge.a2a.errors import OFFLINE_CODES, TIMEOUT_CODE
 from corral.bridge.domain import State
 from corral.bridge.ledger.queue.jobs import Clocks
 from corral.bridge.wait_causes import DISCONNECTED, Cause
-from corral.bridge.worker.context import JobRun, Released
-from corral.bridge.worker.timeouts import read_timeouts
+from corral.bridge.worker.job.context import JobRun, Released
+from corral.bridge.worker.job.timeouts import read_timeouts
 from corral.core.crashpoints import crashpoint
 
 OFFLINE_AFTER_S: Final = 10.0  # a shorter outage gets no notice, and keeps the room's order

@@ -10,7 +10,7 @@ from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.matrix.chats import describe_room, identify_place
 from corral.bridge.matrix.directory import Room
 from corral.bridge.origins import Origin
-from corral.bridge.worker.homeserver import Homeserver
+from corral.bridge.worker.job.homeserver import Homeserver
 from corral.core.chat.grammar import Kind
 from corral.core.wire.chats import Chat
 

@@ -20,8 +20,8 @@ from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.ledger.transactions import audit
-from corral.bridge.worker import waits
-from corral.bridge.worker.context import JobRun, Policy
+from corral.bridge.worker.job import waits
+from corral.bridge.worker.job.context import JobRun, Policy
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql

@@ -21,8 +21,8 @@ from corral.bridge.ledger.queue.jobs import Change, Job
 from corral.bridge.ledger.queue.lease import LeasedJob, Write
 from corral.bridge.ledger.schedules.runs import read_time_zone
 from corral.bridge.scheduler.agent_requests import apply_requests, read_context, split_requests
-from corral.bridge.worker.chats import describe_chat
-from corral.bridge.worker.homeserver import Homeserver
+from corral.bridge.worker.job.chats import describe_chat
+from corral.bridge.worker.job.homeserver import Homeserver
 from corral.core.chat.commands import MODE, AgentKind
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.chats import Chat

@@ -16,7 +16,7 @@ from corral.bridge.ledger.schedules import runs
 from corral.bridge.ledger.transactions import answers
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
-from corral.bridge.worker.context import AuthBackoff, JobRun
+from corral.bridge.worker.job.context import AuthBackoff, JobRun
 from corral.core.crashpoints import crashpoint
 
 FRESH_JOB_S: Final = 5.0  # an older job may have outlasted an outage, so its room is read again
