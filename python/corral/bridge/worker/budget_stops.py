@@ -12,7 +12,7 @@ from corral.bridge.ledger.queue.lease import failure_details, failure_facts
 from corral.bridge.worker import budget_check, issue_pauses, send_event
 from corral.bridge.worker.job import cancellations
 from corral.bridge.worker.job.context import JobRun
-from corral.bridge.worker.usage_limits import format_when
+from corral.bridge.worker.retries.usage_limits import format_when
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
 from corral.core.wire.status_facts import NO_FAILURE, Failure

@@ -2,8 +2,9 @@
 
 from corral.bridge import crashpoints
 from corral.bridge.ids import Stage
-from corral.bridge.worker import automatic_retries, send_event
+from corral.bridge.worker import send_event
 from corral.bridge.worker.job.context import JobRun
+from corral.bridge.worker.retries import automatic_retries
 from corral.core.crashpoints import crashpoint
 
 

@@ -25,18 +25,11 @@ from corral.bridge.matrix.messages import (
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
 from corral.bridge.ports import Artifact, Content, Place, Reader
-from corral.bridge.worker import (
-    automatic_retries,
-    controls,
-    earlier_posts,
-    endings,
-    follow_ups,
-    own_turns,
-    progress,
-)
+from corral.bridge.worker import controls, earlier_posts, endings, follow_ups, own_turns, progress
 from corral.bridge.worker.job import cancellations
 from corral.bridge.worker.job.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.readers import check_asker
+from corral.bridge.worker.retries import automatic_retries
 from corral.bridge.worker.send_event import (
     REFUSED_UPLOAD,
     Undeliverable,

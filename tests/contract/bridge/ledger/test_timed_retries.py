@@ -11,7 +11,7 @@ from corral.bridge import ports
 from corral.bridge.incoming import Refusal
 from corral.bridge.intake import pipeline
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
-from corral.bridge.worker.usage_limits import format_when
+from corral.bridge.worker.retries.usage_limits import format_when
 from corral.core.failures.texts import format_reset
 from corral.core.sqlfiles import load_sql
 from corral.core.times.recurrence import parse_whole
