@@ -143,7 +143,7 @@ FAULTS = {
                 '    return __import__("uuid").uuid4().hex\n',
             ),
             Edit(
-                "python/corral/bridge/worker/send_event.py",
+                "python/corral/bridge/worker/posts/send_event.py",
                 "    audit.log_event(job.job_id, job.room_id, sent.event_id, txn_id)\n",
                 f"    {MUCH_LATER}\n",
             ),

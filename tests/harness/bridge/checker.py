@@ -8,7 +8,7 @@ from typing import Any
 from corral.bridge.domain import CONTROL_TERMINAL, RETRYABLE, TERMINAL_STATE_OF, Reason, State
 from corral.bridge.incoming import Mention
 from corral.bridge.ports import TaskState
-from corral.bridge.worker.endings import name_outcome
+from corral.bridge.worker.posts.endings import name_outcome
 from tests.harness.bridge.peers import Event, StubPeers
 
 BESIDE = ("QUESTION ", "PROGRESS ", "ARTIFACT ")

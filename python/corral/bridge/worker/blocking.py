@@ -8,8 +8,8 @@ from typing import Final
 from corral.bridge import ports
 from corral.bridge.worker.job import waits
 from corral.bridge.worker.job.context import JobRun
-from corral.bridge.worker.placeholder import send_placeholder
-from corral.bridge.worker.send_event import Undeliverable
+from corral.bridge.worker.posts.placeholder import send_placeholder
+from corral.bridge.worker.posts.send_event import Undeliverable
 
 BLOCKING_AFTER_S: Final = 5.0  # a quicker call is never interrupted: it brings the task's id
 CONNECTED_AFTER_S: Final = 15.0  # a call that has outlasted the connect timeout is being served

@@ -25,12 +25,12 @@ from corral.bridge.matrix.messages import (
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
 from corral.bridge.ports import Artifact, Content, Place, Reader
-from corral.bridge.worker import controls, earlier_posts, endings, follow_ups, own_turns, progress
+from corral.bridge.worker import controls, follow_ups, own_turns, progress
 from corral.bridge.worker.job import cancellations
 from corral.bridge.worker.job.context import JobRun, intended_outcome, unpack_artifacts
-from corral.bridge.worker.readers import check_asker
-from corral.bridge.worker.retries import automatic_retries
-from corral.bridge.worker.send_event import (
+from corral.bridge.worker.posts import earlier_posts, endings
+from corral.bridge.worker.posts.readers import check_asker
+from corral.bridge.worker.posts.send_event import (
     REFUSED_UPLOAD,
     Undeliverable,
     event_txn_id,
@@ -39,6 +39,7 @@ from corral.bridge.worker.send_event import (
     reply_place,
     request_once,
 )
+from corral.bridge.worker.retries import automatic_retries
 from corral.core.crashpoints import crashpoint
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs

@@ -9,7 +9,7 @@ from vodozemac import Account, GroupSession
 import corral.bridge.encryption.rooms  # noqa: F401  the service would import it inside the loop
 from corral.bridge import ids
 from corral.bridge.encryption import attachments, inbound, outbound, protocol
-from corral.bridge.worker import readers
+from corral.bridge.worker.posts import readers
 from tests.contract.bridge.ledger.chat import CAROL, DIRECT, SCOUT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import reply, text

@@ -2,8 +2,8 @@
 
 from corral.bridge import crashpoints
 from corral.bridge.ids import Stage
-from corral.bridge.worker import send_event
 from corral.bridge.worker.job.context import JobRun
+from corral.bridge.worker.posts import send_event
 from corral.bridge.worker.retries import automatic_retries
 from corral.core.crashpoints import crashpoint
 

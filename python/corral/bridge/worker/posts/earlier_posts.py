@@ -12,9 +12,9 @@ from corral.bridge.ledger import restores
 from corral.bridge.matrix import messages, resend, sync
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.ports import Problem, Sent
-from corral.bridge.worker import send_event
 from corral.bridge.worker.job.context import JobRun
 from corral.bridge.worker.job.preflight import FRESH_JOB_S
+from corral.bridge.worker.posts import send_event
 
 
 async def is_earlier_placeholder(run: JobRun, event_id: str) -> bool:

@@ -5,7 +5,7 @@ from typing import Final
 
 from corral.bridge.ports import Forbidden, Problem, Reader
 from corral.bridge.worker.job.context import JobRun
-from corral.bridge.worker.send_event import retry_request
+from corral.bridge.worker.posts.send_event import retry_request
 
 RETRY_SHARE: Final = 0.1  # of the time waited so far
 RETRY_MIN_S: Final = 1.0

@@ -4,9 +4,9 @@ from typing import Final
 
 from corral.bridge.domain import Reason
 from corral.bridge.matrix.fields import as_dict
-from corral.bridge.worker import earlier_posts, send_event
 from corral.bridge.worker.job import preflight
 from corral.bridge.worker.job.context import JobRun
+from corral.bridge.worker.posts import earlier_posts, send_event
 
 _REASONS_OF: Final = {
     "Finished.": (Reason.ANSWERED, Reason.NOTHING_TO_REPORT),
