@@ -12,10 +12,10 @@ from corral.bridge.ledger.queue.lease import conversion_to_notice
 from corral.bridge.matrix.chats import describe_room
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Forbidden
-from corral.bridge.worker import budget_check
 from corral.bridge.worker.job import preflight
 from corral.bridge.worker.job.context import JobRun, Released
 from corral.bridge.worker.posts import send_event
+from corral.bridge.worker.spending import budget_check
 from corral.core.crashpoints import crashpoint
 from corral.core.text import join_paragraphs
 from corral.core.wire.pulls import is_audience

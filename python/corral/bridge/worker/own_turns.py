@@ -8,8 +8,8 @@ from corral.bridge.context_keys import remove_branch
 from corral.bridge.domain import Origin
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import background
-from corral.bridge.worker.budget_check import find_exhausted
 from corral.bridge.worker.job.context import JobRun
+from corral.bridge.worker.spending.budget_check import find_exhausted
 from corral.core.failures.kinds import Kind
 
 

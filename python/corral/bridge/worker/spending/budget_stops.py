@@ -9,11 +9,12 @@ from corral.bridge.chat import budget_texts, pull_texts
 from corral.bridge.domain import Origin, Reason
 from corral.bridge.ledger.queue.jobs import Change
 from corral.bridge.ledger.queue.lease import failure_details, failure_facts
-from corral.bridge.worker import budget_check, issue_pauses
+from corral.bridge.worker import issue_pauses
 from corral.bridge.worker.job import cancellations
 from corral.bridge.worker.job.context import JobRun
 from corral.bridge.worker.posts import send_event
 from corral.bridge.worker.retries.usage_limits import format_when
+from corral.bridge.worker.spending import budget_check
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
 from corral.core.wire.status_facts import NO_FAILURE, Failure
