@@ -75,7 +75,7 @@ from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.bridge.worker.job.homeserver import Homeserver
-from corral.bridge.worker.late_output import LateWatcher
+from corral.bridge.worker.late_tasks.late_output import LateWatcher
 from corral.bridge.worker_options import agent_targets, job_policy
 from corral.core import logs
 from corral.core.backoff import Backoff

@@ -25,9 +25,10 @@ from corral.bridge.matrix.messages import (
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
 from corral.bridge.ports import Artifact, Content, Place, Reader
-from corral.bridge.worker import controls, follow_ups, own_turns, progress
+from corral.bridge.worker import controls, progress
 from corral.bridge.worker.job import cancellations
 from corral.bridge.worker.job.context import JobRun, intended_outcome, unpack_artifacts
+from corral.bridge.worker.late_tasks import follow_ups, own_turns
 from corral.bridge.worker.posts import earlier_posts, endings
 from corral.bridge.worker.posts.readers import check_asker
 from corral.bridge.worker.posts.send_event import (

@@ -414,7 +414,7 @@ async def test_a_retry_that_release_0_7_has_stored_runs(chat):
 async def test_a_stop_counts_while_the_notice_is_posted(chat, monkeypatch):
     is_stopped = asyncio.Event()
     monkeypatch.setattr(
-        "corral.bridge.worker.own_turns.enforce_limits", lambda _: is_stopped.wait()
+        "corral.bridge.worker.late_tasks.own_turns.enforce_limits", lambda _: is_stopped.wait()
     )
     await chat.start()
     await chat.write("fail limit", room=DIRECT)

@@ -20,7 +20,7 @@ from corral.bridge.ledger.database import KNOWN, Ledger, Target, connection
 from corral.bridge.ledger.operators import admin
 from corral.bridge.ledger.operators.metrics import JobMetrics
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
-from corral.bridge.worker.late_output import LateWatcher
+from corral.bridge.worker.late_tasks.late_output import LateWatcher
 from corral.core.metrics import Metrics
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import ROOM, incoming, mention

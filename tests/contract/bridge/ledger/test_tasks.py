@@ -353,7 +353,7 @@ async def test_a_retry_that_comes_while_the_notice_is_posted_goes_first(
     if ends_meanwhile:
         monkeypatch.setattr(conversations.Conversations, "read_unsent", read_and_finish)
     monkeypatch.setattr(
-        "corral.bridge.worker.own_turns.enforce_limits", lambda _: may_finish.wait()
+        "corral.bridge.worker.late_tasks.own_turns.enforce_limits", lambda _: may_finish.wait()
     )
     await chat.start()
     for text in ("fail command,ok", PUSH):
