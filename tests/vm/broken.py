@@ -114,12 +114,12 @@ FAULTS = {
         "the bridge retries a call with a new message id",
         (
             Edit(
-                "python/corral/bridge/worker/submit.py",
+                "python/corral/bridge/worker/sending/submit.py",
                 "run.job.message_id, repeats.choose_prompt(",
                 '__import__("uuid").uuid4().hex, repeats.choose_prompt(',
             ),
             Edit(
-                "python/corral/bridge/worker/submit.py",
+                "python/corral/bridge/worker/sending/submit.py",
                 "    crashpoint(crashpoints.CALLED)\n",
                 f"    {LATER}\n",
             ),

@@ -8,7 +8,7 @@ from corral.core.ids import new_uuid
 
 def _send_again() -> None:
     """Resend a call whose outcome is unknown."""
-    from corral.bridge.worker import submit
+    from corral.bridge.worker.sending import submit
 
     async def eager(run, _code):
         card = await run.agents.card(run.job.ghost)

@@ -17,12 +17,12 @@ from corral.bridge.matrix import sync
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.messages import is_question
 from corral.bridge.matrix.render_budget import run_renderer
-from corral.bridge.worker import blocking, submit
 from corral.bridge.worker.job import preflight, waits
 from corral.bridge.worker.job.context import JobRun, Released, unpack_artifacts
 from corral.bridge.worker.posts import send_event
 from corral.bridge.worker.posts.placeholder import send_placeholder
 from corral.bridge.worker.posts.send_event import Undeliverable
+from corral.bridge.worker.sending import blocking, submit
 from corral.core.crashpoints import crashpoint
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from corral.bridge.ledger.queue import steering
 from corral.bridge.ports import Card, TaskState
-from corral.bridge.worker import steering as worker_steering
+from corral.bridge.worker.sending import steering as worker_steering
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT, edit
 from tests.contract.bridge.ledger.kit import BOB, ROOM
 from tests.unit.bridge.sample_events import reply

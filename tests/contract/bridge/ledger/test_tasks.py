@@ -13,7 +13,7 @@ from corral.bridge.ledger import background
 from corral.bridge.ledger.operators import admin, explanations
 from corral.bridge.ledger.queue import dependents
 from corral.bridge.ledger.transactions import conversations
-from corral.bridge.worker import steering
+from corral.bridge.worker.sending import steering
 from corral.core.clock import wall_ms
 from corral.core.wire import work
 from corral.core.wire.status_facts import Failure

@@ -10,8 +10,8 @@ from aiohttp.test_utils import TestServer
 from corral.bridge import ids, ports
 from corral.bridge.domain import Limits
 from corral.bridge.incoming import Cancel, NoticeKind, RoomNotice
-from corral.bridge.worker import blocking
 from corral.bridge.worker.job.context import AgentPolicy
+from corral.bridge.worker.sending import blocking
 from corral.core.wire import a2a
 from corral.cowboy.domain import Outcome
 from corral.local.agents.a2a_echo import EchoAgent

@@ -22,13 +22,14 @@ from corral.bridge.ledger.queue.steering import Steering
 from corral.bridge.ledger.transactions import audit
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.wait_causes import Cause
-from corral.bridge.worker import blocking, issue_tasks, merge, steering
+from corral.bridge.worker import issue_tasks
 from corral.bridge.worker.job import cancellations, preflight, waits
 from corral.bridge.worker.job.context import AgentPolicy, JobRun, Released, pack_artifacts
 from corral.bridge.worker.job.timeouts import choose_timeouts, read_timeouts
 from corral.bridge.worker.late_tasks import follow_ups
 from corral.bridge.worker.retries import automatic_retries, repeats
 from corral.bridge.worker.retries.usage_limits import explain_reset
+from corral.bridge.worker.sending import blocking, merge, steering
 from corral.bridge.worker.spending import budget_check, budget_stops
 from corral.core.crashpoints import crashpoint
 from corral.core.diagnosis import health
