@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge.intake.commands.retries import GO_ON
-from corral.bridge.worker.steps import SILENT
+from corral.bridge.worker.following.steps import SILENT
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE

@@ -26,7 +26,7 @@ def _new_transaction_ids() -> None:
 
 def _new_control_ids() -> None:
     """Generate a question's id when it is sent instead of when it is planned."""
-    from corral.bridge.worker import controls
+    from corral.bridge.worker.following import controls
     from corral.bridge.worker.posts.send_event import post_message
 
     async def fresh(machine: Any, _txn: str, content: Any, **more: Any) -> str:

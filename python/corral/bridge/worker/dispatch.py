@@ -6,7 +6,8 @@ from corral.bridge.domain import Reason, State
 from corral.bridge.errors import LeaseLostError, LedgerError
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.transactions import audit
-from corral.bridge.worker import poll, reply
+from corral.bridge.worker import reply
+from corral.bridge.worker.following import poll
 from corral.bridge.worker.job.context import JobRun, Released
 from corral.bridge.worker.late_tasks import follow_ups
 from corral.bridge.worker.sending import submit

@@ -25,7 +25,7 @@ from corral.bridge.matrix.messages import (
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
 from corral.bridge.ports import Artifact, Content, Place, Reader
-from corral.bridge.worker import controls, progress
+from corral.bridge.worker.following import controls, progress
 from corral.bridge.worker.job import cancellations
 from corral.bridge.worker.job.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.late_tasks import follow_ups, own_turns

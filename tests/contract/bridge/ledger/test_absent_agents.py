@@ -9,7 +9,7 @@ from corral.bridge import crashpoints, ports
 from corral.bridge.intake.notices import room_notices
 from corral.bridge.ledger.queue import waits as notices
 from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
-from corral.bridge.worker import poll
+from corral.bridge.worker.following import poll
 from corral.bridge.worker.job import cancellations, waits
 from corral.core.failures.kinds import Leftover
 from corral.core.failures.texts import LEFTOVERS

@@ -15,9 +15,9 @@ from corral.bridge.ports import (
     TaskView,
     Unreachable,
 )
+from corral.bridge.worker.following.progress import ASKING
+from corral.bridge.worker.following.questions import STILL_WAITING
 from corral.bridge.worker.job.context import AgentPolicy
-from corral.bridge.worker.progress import ASKING
-from corral.bridge.worker.questions import STILL_WAITING
 from corral.bridge.worker.reply import RETRY_OFFER
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge

@@ -13,7 +13,7 @@ from corral.bridge.intake.notices import room_notices
 from corral.bridge.issues import command, endings, scheduler
 from corral.bridge.ledger.issue_tasks import issues
 from corral.bridge.scheduler import loop
-from corral.bridge.worker import poll
+from corral.bridge.worker.following import poll
 from corral.bridge.worker.late_tasks import follow_ups
 from corral.bridge.worker.sending import submit
 from corral.core import crashpoints

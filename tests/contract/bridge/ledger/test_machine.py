@@ -20,8 +20,8 @@ from corral.bridge.ports import (
     TooLarge,
     Unreachable,
 )
+from corral.bridge.worker.following.progress import ASKING
 from corral.bridge.worker.job.context import AgentPolicy, AuthBackoff
-from corral.bridge.worker.progress import ASKING
 from corral.bridge.worker.reply import RETRY_OFFER
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge

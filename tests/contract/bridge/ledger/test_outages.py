@@ -11,7 +11,7 @@ from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Refusal
 from corral.bridge.ledger.database import Target, connection
 from corral.bridge.ports import PostResult, SendResult, Submission, TooLarge, Unreachable
-from corral.bridge.worker.progress import ASKING
+from corral.bridge.worker.following.progress import ASKING
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import mention

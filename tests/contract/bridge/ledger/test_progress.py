@@ -6,7 +6,7 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.matrix.messages import PLACEHOLDER
-from corral.bridge.worker import progress, steps
+from corral.bridge.worker.following import progress, steps
 from corral.bridge.worker.job.homeserver import Homeserver
 from corral.core.wire.status_facts import Failure, Todo
 from tests.contract.bridge.ledger.chat import DIRECT

@@ -9,7 +9,7 @@ from corral.bridge.domain import Reason
 from corral.bridge.ledger import restores
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER
 from corral.bridge.ports import TaskState
-from corral.bridge.worker import progress
+from corral.bridge.worker.following import progress
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ROOM
 from tests.unit.bridge.sample_events import reply

@@ -4,8 +4,8 @@ import pytest
 
 from corral.bridge import ids, ports
 from corral.bridge.matrix.messages import AUTOMATED, PLACEHOLDER
-from corral.bridge.worker import progress
 from corral.bridge.worker import reply as results
+from corral.bridge.worker.following import progress
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import in_thread, reply

@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge import ports
-from corral.bridge.worker import poll
+from corral.bridge.worker.following import poll
 from corral.core.wire.a2a import HELD_OUTCOME
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE

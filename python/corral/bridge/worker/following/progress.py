@@ -18,11 +18,11 @@ from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import TaskView
-from corral.bridge.worker import controls
+from corral.bridge.worker.following import controls
+from corral.bridge.worker.following.steps import SILENT, Silence, format_step, format_todo
 from corral.bridge.worker.job.context import JobRun
 from corral.bridge.worker.posts import earlier_posts, endings, send_event
 from corral.bridge.worker.retries import automatic_retries
-from corral.bridge.worker.steps import SILENT, Silence, format_step, format_todo
 from corral.core.crashpoints import crashpoint
 
 PARTIAL_KEY: Final = "corral.partial"  # marks an edit that is not the final reply

@@ -11,17 +11,17 @@ from corral.bridge.a2a.errors import TIMEOUT_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason, State
 from corral.bridge.ledger.queue.jobs import Clocks
 from corral.bridge.wait_causes import Cause
-from corral.bridge.worker import controls, questions
+from corral.bridge.worker.following import controls, questions
+from corral.bridge.worker.following.progress import Progress
+from corral.bridge.worker.following.questions import Verdict
+from corral.bridge.worker.following.subscription import Subscription
 from corral.bridge.worker.job import preflight, waits
 from corral.bridge.worker.job.context import JobRun, Released
 from corral.bridge.worker.job.timeouts import BACKSTOP_S, read_timeouts
 from corral.bridge.worker.late_tasks import follow_ups
 from corral.bridge.worker.posts import send_event
 from corral.bridge.worker.posts.send_event import Undeliverable
-from corral.bridge.worker.progress import Progress
-from corral.bridge.worker.questions import Verdict
 from corral.bridge.worker.sending import steering, submit
-from corral.bridge.worker.subscription import Subscription
 from corral.core.crashpoints import crashpoint
 from corral.core.wire import a2a
 from corral.core.wire.waits import Wait
