@@ -54,7 +54,7 @@ def store_records(directory, forge, count, address):
     from corral.runner.follow.record_store import RecordStore
     from corral.runner.follow.records import PullRecord
     from corral.runner.follow.snapshots import ReadDepth
-    from corral.runner.forge.tokens import build_routes
+    from corral.runner.forge.setup.tokens import build_routes
 
     earlier = len(forge.pulls)
     commit = forge.add_commit(f"corral/{earlier + 1}", {"file": "new"})

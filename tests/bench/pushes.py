@@ -7,7 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from corral.runner.forge.tokens import build_routes
+from corral.runner.forge.setup.tokens import build_routes
 from corral.runner.network.plan import Egress, ForgePlan, NetworkPlan
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from tests.bench.figures import take_median

@@ -85,7 +85,7 @@ class Inheritance:
     def _take_tokens(self, variables: dict[str, str]) -> dict[str, str]:
         if not self.forge_plans:
             return variables
-        from corral.runner.forge import tokens
+        from corral.runner.forge.setup import tokens
 
         self.forges.update(tokens.build_routes(self.forge_plans, variables))
         return tokens.remove_tokens(self.forge_plans, variables)

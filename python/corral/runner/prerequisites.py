@@ -63,7 +63,7 @@ def find_forks(inheritance: Inheritance) -> list[Finding]:
     findings = []
     for name, forge in inheritance.forge_plans.items():
         if forge.followed:
-            from corral.runner.forge.remotes import FORK_HINT, describe_fork
+            from corral.runner.forge.setup.remotes import FORK_HINT, describe_fork
 
             text = storable(describe_fork(forge.repository, forge.followed))
             findings.append(warning(f"base of {name}", "base_outside_fork", text, FORK_HINT))

@@ -9,8 +9,8 @@ import pytest
 
 from corral.local.starting import reachability
 from corral.runner.follow.writer_checks import WriterChecks
-from corral.runner.forge import writer_check_main
 from corral.runner.forge.api.client import ForgeError
+from corral.runner.forge.setup import writer_check_main
 from corral.runner.network.plan import ForgePlan
 from tests.contract.forge.test_forge_facts import CI, GITHUB, GITLAB, gitea, on, server
 from tests.contract.forge.test_labels import Watch, add_labelled

@@ -10,7 +10,7 @@ from corral.core.diagnosis.findings import Finding
 from corral.local.config import key_copies
 from corral.local.stack.findings import warn
 from corral.local.stack.own_agent import OwnAgent
-from corral.runner.forge import tokens
+from corral.runner.forge.setup import tokens
 from corral.runner.sandbox.layout import is_within
 
 _LOGIN_FILES: Final = (

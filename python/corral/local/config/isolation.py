@@ -15,8 +15,8 @@ from corral.local.config import forges, key_copies, project_hosts
 from corral.local.stack.findings import Report, brief, warn
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
-from corral.runner.forge import tokens
-from corral.runner.forge.remotes import FORK_HINT, describe_fork
+from corral.runner.forge.setup import tokens
+from corral.runner.forge.setup.remotes import FORK_HINT, describe_fork
 from corral.runner.network import apis, placeholders, relays
 from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries
 from corral.runner.network.plan import NetworkPlan

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from corral.core.errors import CorralError
 from corral.local.stack.own_agent import OwnAgent
-from corral.runner.forge.remotes import describe_reads, leads_to_forge
+from corral.runner.forge.setup.remotes import describe_reads, leads_to_forge
 from corral.runner.network.apis import Reach
 from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.planning.forges import list_unserved

@@ -11,7 +11,7 @@ from corral.local import terminal
 from corral.local.config.write import add_allowed_hosts
 from corral.local.servers.redis import write_private
 from corral.local.starting.reporting import print_finding
-from corral.runner.forge.remotes import leads_to_forge
+from corral.runner.forge.setup.remotes import leads_to_forge
 from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.network.policy import is_private, resolve_host

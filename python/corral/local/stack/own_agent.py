@@ -28,7 +28,7 @@ from corral.local.stack.findings import warn
 from corral.runner.acp.tools import mcp
 from corral.runner.adapter_versions import check_adapter, check_retries
 from corral.runner.environment import for_runs, read_variables
-from corral.runner.forge import tokens
+from corral.runner.forge.setup import tokens
 from corral.runner.network.plan import ForgePlan
 from corral.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 from corral.runner.spending import countable

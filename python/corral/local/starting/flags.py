@@ -23,7 +23,7 @@ from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.bridge import A2A_NAME
 from corral.local.stack.own_agent import SYSTEM_OPTION
 from corral.local.starting.parser import PROCESSES, build_parser
-from corral.runner.forge.remotes import is_web_root
+from corral.runner.forge.setup.remotes import is_web_root
 
 # The order in which these keys enter an agent's table. Any other key comes before them.
 _KEY_ORDER: Final = (

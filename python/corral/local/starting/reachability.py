@@ -21,7 +21,7 @@ from corral.local.notes import print_warning
 from corral.local.servers.tether import tethered
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import base_environment
-from corral.runner.forge import tokens, writer_access
+from corral.runner.forge.setup import tokens, writer_access
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.python_command import build_python_command
 

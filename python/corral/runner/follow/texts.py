@@ -20,8 +20,8 @@ from corral.runner.follow.records import PullRecord
 from corral.runner.follow.snapshots import Snapshot
 from corral.runner.forge.facts import ReviewVerdict
 from corral.runner.forge.push_texts import format_branch, format_link
+from corral.runner.forge.setup.writer_access import REMEDY
 from corral.runner.forge.status import REASON_MAX_CHARS, Status
-from corral.runner.forge.writer_access import REMEDY
 
 NAMES_MAX: Final = 3
 NAME_MAX_CHARS: Final = 120

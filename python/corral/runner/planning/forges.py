@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from corral.core.errors import ConfigError, CorralError
-from corral.runner.forge.remotes import name_web_host, plan_forge
+from corral.runner.forge.setup.remotes import name_web_host, plan_forge
 from corral.runner.network.hosts import HTTPS_PORT, Host, parse_url
 from corral.runner.network.plan import ForgePlan
 from corral.runner.planning.git_servers import ask_git, find_server, is_changeable, parse_server

@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
-from corral.runner.forge.remotes import leads_to_forge
+from corral.runner.forge.setup.remotes import leads_to_forge
 from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.rehearsal import git_checks
 from corral.runner.rehearsal.causes import find_causes

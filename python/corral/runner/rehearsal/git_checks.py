@@ -8,8 +8,13 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from corral.runner.forge import writer_access
-from corral.runner.forge.remotes import FORK_HINT, describe_fork, describe_reads, leads_to_forge
+from corral.runner.forge.setup import writer_access
+from corral.runner.forge.setup.remotes import (
+    FORK_HINT,
+    describe_fork,
+    describe_reads,
+    leads_to_forge,
+)
 from corral.runner.network.git_redirects import LOCAL_URL
 from corral.runner.network.hosts import parse_entries, parse_url
 from corral.runner.projects.git import CommandError

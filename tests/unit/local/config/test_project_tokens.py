@@ -13,7 +13,7 @@ from corral.local.stack import unit_file
 from corral.local.starting import options as up_options
 from corral.local.starting.reporting import print_finding, report_checks
 from corral.runner.environment import Inheritance
-from corral.runner.forge.remotes import plan_forge
+from corral.runner.forge.setup.remotes import plan_forge
 from corral.runner.network.hosts import Host, parse_url
 from corral.runner.prerequisites import find_forks
 from corral.runner.protocol.forge_route import find_upstream

@@ -22,8 +22,8 @@ from corral.runner.forge import conversations, home_branches, journal, sightings
 from corral.runner.forge.api import client
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.setup.tokens import build_routes
 from corral.runner.forge.status import Status
-from corral.runner.forge.tokens import build_routes
 from corral.runner.protocol.messages import RunOutcome, RunResult
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel

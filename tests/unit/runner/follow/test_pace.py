@@ -12,7 +12,7 @@ from corral.runner.follow import poller, request_budget
 from corral.runner.follow.event_rules import ConditionKind
 from corral.runner.follow.poll_main import run_poll
 from corral.runner.follow.poll_messages import parse_poll_request
-from corral.runner.forge.tokens import build_routes
+from corral.runner.forge.setup.tokens import build_routes
 from tests.harness.forge.mocks import ForgejoMock, GitHubMock, GitLabMock, Response
 from tests.harness.forge.rate_limiter import RateLimiter
 from tests.harness.forge.waves import DUE_S, INTERVAL_S, Waves

@@ -18,7 +18,7 @@ from corral.runner.follow.poll_messages import (
 )
 from corral.runner.follow.records import Address
 from corral.runner.follow.snapshots import ReadDepth
-from corral.runner.forge.tokens import build_routes
+from corral.runner.forge.setup.tokens import build_routes
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, Response
 from tests.unit.runner.follow.test_event_rules import (
     MINUTE,

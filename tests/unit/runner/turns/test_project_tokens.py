@@ -13,7 +13,7 @@ from corral.core.wire.chats import Chat
 from corral.cowboy.runner_plans import build_plans
 from corral.runner.environment import Inheritance
 from corral.runner.forge import lookups
-from corral.runner.forge.tokens import build_routes
+from corral.runner.forge.setup.tokens import build_routes
 from corral.runner.network.launch import isolate_command
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.network.spec import SPEC_VARIABLE

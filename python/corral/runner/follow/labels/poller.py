@@ -23,7 +23,7 @@ from corral.runner.follow.poller import (
 )
 from corral.runner.follow.snapshots import parse_time_ms
 from corral.runner.forge import named_json
-from corral.runner.forge.identity import identify_repository
+from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.projects.git import CommandError
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import Late, RunOutcome, RunResult

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from corral.core.wire.issues import NUMBERS_MAX, LabelKind
-from corral.runner.forge.writer_access import REMEDY
+from corral.runner.forge.setup.writer_access import REMEDY
 
 _LISTED_MAX: Final = 200
 

@@ -5,7 +5,7 @@ from typing import Final
 from corral.runner.forge.routes import ForgeRoute
 
 REMEDY: Final = "give the token's account admin rights to the repository"
-CHECK_MODULE: Final = "corral.runner.forge.writer_check_main"
+CHECK_MODULE: Final = "corral.runner.forge.setup.writer_check_main"
 
 
 def describe_unknown_writers(route: ForgeRoute) -> str:
