@@ -11,8 +11,9 @@ from click.testing import CliRunner
 
 from corral.cowboy.cli import check_wait
 from corral.cowboy.main import cli
-from corral.runner.forge import command_handlers, home_branches
-from corral.runner.forge.journal import Entry, Step, read_entries
+from corral.runner.forge import command_handlers
+from corral.runner.forge.records import home_branches
+from corral.runner.forge.records.journal import Entry, Step, read_entries
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GIT_ENV
 

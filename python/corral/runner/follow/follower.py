@@ -21,8 +21,9 @@ from corral.runner.follow.request_budget import RequestBudgets
 from corral.runner.follow.tracker import JournalTracker
 from corral.runner.follow.turns import TurnDecision
 from corral.runner.follow.writer_checks import WriterChecks
-from corral.runner.forge import conversations, journal, sightings
-from corral.runner.forge.journal import Step
+from corral.runner.forge import conversations
+from corral.runner.forge.records import journal, sightings
+from corral.runner.forge.records.journal import Step
 from corral.runner.forge.status import Status
 from corral.runner.projects.git import Git
 from corral.runner.protocol.messages import REPLY_OUTCOMES, PrepareRequest, RunOutcome, RunResult

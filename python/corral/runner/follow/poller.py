@@ -24,7 +24,7 @@ from corral.runner.follow.record_store import RecordStore
 from corral.runner.follow.records import PullRecord
 from corral.runner.follow.request_budget import RequestBudgets
 from corral.runner.follow.snapshots import ReadDepth, Snapshot
-from corral.runner.forge import home_branches
+from corral.runner.forge.records import home_branches
 from corral.runner.forge.setup.writer_access import REMEDY
 from corral.runner.forge.status import ChecksResult
 from corral.runner.projects.git import CommandError, Git
@@ -63,7 +63,7 @@ class PollerContext:
     git: Git
     store: RecordStore
     budgets: RequestBudgets
-    homes: Path  # the folder of `forge.home_branches`
+    homes: Path  # the folder of `forge.records.home_branches`
     is_in_use: Callable[[PullRecord], Awaitable[bool]]  # whether a request works on it now
     may_be_in_use: Callable[[PullRecord], Awaitable[bool]]  # the same, without running git
 

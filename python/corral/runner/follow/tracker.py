@@ -17,9 +17,9 @@ from corral.core.wire.chats import digest_user
 from corral.runner.follow import branch_moves
 from corral.runner.follow.record_store import RecordStore
 from corral.runner.follow.records import Address, PullRecord, derive_key, parse_address
-from corral.runner.forge import journal
 from corral.runner.forge.conversations import read_home
-from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.records import journal
+from corral.runner.forge.records.journal import Entry, Step
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
 from corral.runner.protocol.plan import AcpPlan

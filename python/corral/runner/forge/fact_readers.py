@@ -7,10 +7,10 @@ import asyncio
 from collections.abc import Iterable
 from http import HTTPStatus
 
-from corral.runner.forge import home_branches
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.facts import DiscussionPart, Pull
+from corral.runner.forge.records import home_branches
 from corral.runner.forge.status import Facts
 
 

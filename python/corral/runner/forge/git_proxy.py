@@ -17,7 +17,7 @@ from aiohttp import web
 
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
-from corral.runner.forge import home_branches, lfs_proxy, pushes, rewrites, routes
+from corral.runner.forge import lfs_proxy, pushes, rewrites, routes
 from corral.runner.forge.git_server import (
     Body,
     Call,
@@ -26,8 +26,9 @@ from corral.runner.forge.git_server import (
     read_up_to,
     read_whole,
 )
-from corral.runner.forge.journal import Entry, Step, record_intent, record_result
 from corral.runner.forge.pushes import Push
+from corral.runner.forge.records import home_branches
+from corral.runner.forge.records.journal import Entry, Step, record_intent, record_result
 
 FETCH: Final = "git-upload-pack"
 PUSH: Final = "git-receive-pack"

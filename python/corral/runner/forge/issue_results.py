@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from corral.core.wire.issues import Result
-from corral.runner.forge import journal
-from corral.runner.forge.journal import Step
+from corral.runner.forge.records import journal
+from corral.runner.forge.records.journal import Step
 from corral.runner.forge.status import Status
 from corral.runner.protocol.messages import RunResult
 from corral.runner.storage import records

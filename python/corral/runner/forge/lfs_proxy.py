@@ -18,7 +18,7 @@ from aiohttp import web
 
 from corral.runner.forge import routes
 from corral.runner.forge.git_server import Call, GitServer, RefusedError, read_whole
-from corral.runner.forge.journal import Entry, Step, record_result
+from corral.runner.forge.records.journal import Entry, Step, record_result
 from corral.runner.network.hosts import parse_url
 
 BATCH_MAX_BYTES: Final = 4 * 1024 * 1024

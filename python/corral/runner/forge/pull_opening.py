@@ -12,14 +12,21 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.core.text import printable
 from corral.runner.crashpoints import OPEN_ANSWERED, OPEN_INTENDED, OPEN_RECORDED
-from corral.runner.forge import fact_readers, home_branches, own_texts, screening, stacks, targets
+from corral.runner.forge import fact_readers, screening, stacks, targets
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.command_requests import CommandRequest
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.journal import Entry, Step, read_entries, record_intent, record_result
 from corral.runner.forge.pull_reports import describe_pull
 from corral.runner.forge.quoting import quote_label
+from corral.runner.forge.records import home_branches, own_texts
+from corral.runner.forge.records.journal import (
+    Entry,
+    Step,
+    read_entries,
+    record_intent,
+    record_result,
+)
 from corral.runner.forge.routes import is_branch_name
 from corral.runner.forge.status import Facts, make_status
 from corral.runner.storage.directories import make_private

@@ -12,8 +12,8 @@ from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.discussions import Discussion
 from corral.runner.forge.facts import Check, CheckState, Issue, Pull
 from corral.runner.forge.quoting import WARNING, quote_label, quote_lines
+from corral.runner.forge.records.sightings import record_sighting
 from corral.runner.forge.routes import ForgeRoute
-from corral.runner.forge.sightings import record_sighting
 from corral.runner.forge.status import ChecksResult, Facts, Status, make_status
 from corral.runner.forge.status_texts import describe_status
 

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from corral.core.text import join_paragraphs, printable
 from corral.core.wire.push_line import LABEL, NO_NEW_PUSH
-from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.records.journal import Entry, Step
 from corral.runner.forge.status import Status
 from corral.runner.forge.status_texts import describe_status
 

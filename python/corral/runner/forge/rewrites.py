@@ -10,9 +10,10 @@ commit that arrives during the check or the upload is safe too.
 import asyncio
 from typing import Final
 
-from corral.runner.forge import ancestry, home_branches
+from corral.runner.forge import ancestry
 from corral.runner.forge.lost_changes import LossSearch
 from corral.runner.forge.pushes import HEADS, Push, Reader
+from corral.runner.forge.records import home_branches
 from corral.runner.forge.routes import ForgeRoute
 from corral.runner.forge.scratch_repository import ScratchError, ScratchRepository, open_scratch
 

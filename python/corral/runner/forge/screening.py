@@ -19,7 +19,7 @@ from corral.runner.forge import fact_readers
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.facts import Comment, Edit, Issue, Pull
-from corral.runner.forge.hand_overs import HandOver, digest_issue, read_hand_over
+from corral.runner.forge.records.hand_overs import HandOver, digest_issue, read_hand_over
 from corral.runner.forge.routes import ForgeRoute, find_stem, is_followed_up, is_unattended
 
 _NO_WRITERS: Final = "no writer has written them"

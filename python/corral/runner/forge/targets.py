@@ -5,10 +5,10 @@ from urllib.parse import quote, urlencode
 
 from corral.core.errors import UsageError
 from corral.core.text import printable
-from corral.runner.forge import home_branches
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.records import home_branches
+from corral.runner.forge.records.journal import Entry, Step
 from corral.runner.forge.routes import find_stem
 from corral.runner.protocol.forge_route import ForgeRoute, Upstream, find_upstream
 from corral.runner.protocol.names import is_corrals_branch

@@ -16,7 +16,7 @@ from corral.runner.forge import fact_readers
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.hand_overs import digest_issue
+from corral.runner.forge.records.hand_overs import digest_issue
 from corral.runner.forge.routes import ForgeRoute, hide_token
 from corral.runner.issues.facts import IssueFacts
 

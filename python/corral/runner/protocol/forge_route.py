@@ -31,14 +31,14 @@ class ForgeRoute(TypedDict):
     branch: str  # `corral/ID`; without one, it can only fetch
     base: str  # empty for the server's default branch
     journal: str  # a file
-    home: NotRequired[str]  # with a `branch`: the folder of `forge.home_branches`
+    home: NotRequired[str]  # with a `branch`: the folder of `forge.records.home_branches`
     chat_mark: NotRequired[str]  # likewise: a file that exists once it has served a person's chat
-    sightings: NotRequired[str]  # likewise: the file of `forge.sightings`
+    sightings: NotRequired[str]  # likewise: the file of `forge.records.sightings`
     search_path: NotRequired[str]  # likewise: a PATH with git that no agent can change
     follow_up: NotRequired[FollowUp]  # see `forge.follow_ups`
     issue: NotRequired[int]  # the number, in an issue task's conversation
     is_by_label: NotRequired[bool]  # that task has a follow-up turn's limits
-    issue_record: NotRequired[str]  # with `issue`: the file of `forge.hand_overs`
+    issue_record: NotRequired[str]  # with `issue`: the file of `forge.records.hand_overs`
     secrets: list[str]  # to keep out of a pull request's text
     remotes: NotRequired[list[str]]  # the URLs by which a clone may know the repository
     upstreams: NotRequired[dict[str, Upstream]]  # by `base`; read it with `find_upstream`

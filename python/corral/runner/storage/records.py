@@ -84,13 +84,13 @@ CHAT: Final = Record[dict[str, str | bool]]("chat")  # a `handoff.switches.ChatR
 HANDOFF: Final = Record[dict[str, Any]]("handoff")  # bookmarks: a `target`, and `earlier` ones
 LENT: Final = Record[SessionId]("lent")  # to a terminal
 HOME: Final = Record[Name]("home")
-FORGE_JOURNAL: Final = Record[str]("forge-journal")  # see `forge.journal`
+FORGE_JOURNAL: Final = Record[str]("forge-journal")  # see `forge.records.journal`
 FORGE_CLAIMS: Final = Record[Claims]("forge-claims")  # see `forge.push_reports`
-SERVES_CHAT: Final = Record[dict[str, None]]("serves-chat")  # see `forge.home_branches`
+SERVES_CHAT: Final = Record[dict[str, None]]("serves-chat")  # see `forge.records.home_branches`
 FORGE_REQUEST: Final = Record[Mapping[str, object]]("forge-request")  # see `follow.tracker`
-FORGE_SIGHTINGS: Final = Record[str]("forge-sightings")  # see `forge.sightings`
+FORGE_SIGHTINGS: Final = Record[str]("forge-sightings")  # see `forge.records.sightings`
 FOLLOW_UP: Final = Record[FollowUp]("follow-up")
-# `number`, `by_label`, the start's `task`, and the fields of `forge.hand_overs`.
+# `number`, `by_label`, the start's `task`, and the fields of `forge.records.hand_overs`.
 ISSUE: Final = Record[Mapping[str, object]]("issue")
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (

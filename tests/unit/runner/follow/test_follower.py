@@ -18,10 +18,11 @@ from corral.runner.follow import (
 )
 from corral.runner.follow.poll_messages import parse_poll_request
 from corral.runner.follow.records import Address
-from corral.runner.forge import conversations, home_branches, journal, sightings
+from corral.runner.forge import conversations
 from corral.runner.forge.api import client
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.records import home_branches, journal, sightings
+from corral.runner.forge.records.journal import Entry, Step
 from corral.runner.forge.setup.tokens import build_routes
 from corral.runner.forge.status import Status
 from corral.runner.protocol.messages import RunOutcome, RunResult

@@ -14,8 +14,8 @@ from aiohttp.test_utils import RawTestServer
 
 from corral.core.http import client
 from corral.runner.forge import ancestry, pushes
-from corral.runner.forge.journal import read_entries
 from corral.runner.forge.proxy_main import serve_forge
+from corral.runner.forge.records.journal import read_entries
 from corral.runner.forge.setup.tokens import build_routes
 from corral.runner.network.plan import ForgePlan
 from tests.harness.forge.mocks import GIT_ENV, GitHubMock, GitLabMock, Response

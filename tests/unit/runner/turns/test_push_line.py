@@ -13,11 +13,11 @@ from corral.core.wire.push_line import IMITATED, LABEL, POSTPONED, find_report, 
 from corral.local.servers.wait import until_true
 from corral.runner.acp.output import late_output
 from corral.runner.acp.spending import Spending
-from corral.runner.forge import journal
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.journal import Entry, Step
 from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.push_texts import describe_entries, has_unknown_result
+from corral.runner.forge.records import journal
+from corral.runner.forge.records.journal import Entry, Step
 from corral.runner.forge.status import ChecksResult, Status
 from corral.runner.protocol.messages import (
     Finished,

@@ -8,9 +8,9 @@ import re
 from typing import Final
 
 from corral.core.ids import hex_id
-from corral.runner.forge import home_branches
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.records import home_branches
+from corral.runner.forge.records.journal import Entry, Step
 from corral.runner.forge.routes import ForgeRoute, find_stem
 
 _DRAFT_MARK: Final = re.compile(r"\A(WIP|Draft): ")  # ending a draft is no edit

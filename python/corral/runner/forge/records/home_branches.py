@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote
 
-from corral.runner.forge import journal
-from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.records import journal
+from corral.runner.forge.records.journal import Entry, Step
 from corral.runner.forge.routes import ForgeRoute, find_stem
 from corral.runner.storage.directories import make_private
 
