@@ -12,7 +12,7 @@ from corral.local.servers.ports import free_port
 from corral.local.servers.wait import until
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.facts import CheckState, Pull, ReviewVerdict
-from corral.runner.forge.status import identify_failures
+from corral.runner.forge.statuses.status import identify_failures
 from tests.harness.forge.facts import ask, connect
 from tests.harness.forge.gitea import GiteaRepository, run_gitea
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, Response

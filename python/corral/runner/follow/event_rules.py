@@ -23,7 +23,7 @@ from corral.core.ids import hex_id
 from corral.runner.follow.records import ENDED, PullRecord
 from corral.runner.follow.snapshots import Review, Snapshot
 from corral.runner.forge.facts import ReviewVerdict
-from corral.runner.forge.status import ChecksResult, Status
+from corral.runner.forge.statuses.status import ChecksResult, Status
 from corral.runner.protocol.names import is_corrals_branch
 
 TURNS_MAX: Final = 5

@@ -5,7 +5,7 @@ from corral.runner.follow import event_rules
 from corral.runner.follow.event_rules import ConditionKind
 from corral.runner.follow.records import PullRecord
 from corral.runner.follow.snapshots import Snapshot
-from corral.runner.forge.status_texts import describe_status
+from corral.runner.forge.statuses.status_texts import describe_status
 from corral.runner.spending.texts import format_estimate
 
 

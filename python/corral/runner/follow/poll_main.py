@@ -24,14 +24,21 @@ from corral.runner.follow.poll_messages import (
 )
 from corral.runner.follow.quotas import update_quotas
 from corral.runner.follow.snapshots import ReadDepth, Snapshot, add_reviews
-from corral.runner.forge import fact_readers, named_json, stacks
+from corral.runner.forge import named_json, stacks
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import SHAPE_ERRORS, ForgeError
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.api.response_cache import ResponseCache
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.routes import hide_token
-from corral.runner.forge.status import ChecksResult, Facts, Status, identify_failures, make_status
+from corral.runner.forge.statuses import fact_readers
+from corral.runner.forge.statuses.status import (
+    ChecksResult,
+    Facts,
+    Status,
+    identify_failures,
+    make_status,
+)
 
 TIMEOUT_S: Final = 80.0
 START_MAX_S: Final = 35.0  # no read starts later in a poll, so that its results are not held up

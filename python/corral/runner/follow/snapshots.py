@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from corral.runner.forge import named_json
 from corral.runner.forge.facts import Comment, ReviewVerdict
-from corral.runner.forge.status import Facts, Status
+from corral.runner.forge.statuses.status import Facts, Status
 
 # The order in which release 0.10 stores the fields.
 _SNAPSHOT_OF_0_10: Final = "status reviews has_unverified_reviewer fails_on_base base_commit"

@@ -21,7 +21,7 @@ from corral.runner.follow.snapshots import Snapshot
 from corral.runner.forge.facts import ReviewVerdict
 from corral.runner.forge.push_texts import format_branch, format_link
 from corral.runner.forge.setup.writer_access import REMEDY
-from corral.runner.forge.status import REASON_MAX_CHARS, Status
+from corral.runner.forge.statuses.status import REASON_MAX_CHARS, Status
 
 NAMES_MAX: Final = 3
 NAME_MAX_CHARS: Final = 120

@@ -12,7 +12,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.runner.forge import fact_readers, pull_opening, pull_reports, screening
+from corral.runner.forge import pull_opening, pull_reports, screening
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
@@ -21,7 +21,8 @@ from corral.runner.forge.records import home_branches
 from corral.runner.forge.records.sightings import record_sighting
 from corral.runner.forge.references import Reference, parse_reference
 from corral.runner.forge.routes import ForgeRoute, hide_token, is_unattended
-from corral.runner.forge.status import Facts, make_status
+from corral.runner.forge.statuses import fact_readers
+from corral.runner.forge.statuses.status import Facts, make_status
 
 
 async def serve_pull_request(route: ForgeRoute, request: web.BaseRequest) -> web.Response:

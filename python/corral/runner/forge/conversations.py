@@ -10,7 +10,7 @@ from corral.runner.forge.push_texts import format_branch
 from corral.runner.forge.records import home_branches, journal
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.routes import find_stem
-from corral.runner.forge.status import Status
+from corral.runner.forge.statuses.status import Status
 from corral.runner.protocol.forge_route import FollowUp, ForgeRoute, find_upstream
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.storage import records

@@ -6,14 +6,15 @@ It may not bring back a commit that somebody has force-pushed away.
 
 import asyncio
 
-from corral.runner.forge import ancestry, fact_readers, pushes
+from corral.runner.forge import ancestry, pushes
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.pushes import HEADS, Push, Reader
 from corral.runner.forge.records import home_branches, journal
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.routes import ForgeRoute
-from corral.runner.forge.status import Facts, make_status
+from corral.runner.forge.statuses import fact_readers
+from corral.runner.forge.statuses.status import Facts, make_status
 
 
 async def find_objection(route: ForgeRoute, push: Push, read: Reader) -> str:

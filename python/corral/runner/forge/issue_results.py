@@ -6,7 +6,7 @@ from dataclasses import replace
 from corral.core.wire.issues import Result
 from corral.runner.forge.records import journal
 from corral.runner.forge.records.journal import Step
-from corral.runner.forge.status import Status
+from corral.runner.forge.statuses.status import Status
 from corral.runner.protocol.messages import RunResult
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel

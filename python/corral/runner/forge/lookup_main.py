@@ -8,11 +8,11 @@ import contextlib
 import json
 import sys
 
-from corral.runner.forge import fact_readers
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.routes import ForgeRoute, hide_token
-from corral.runner.forge.status import Status, make_status
+from corral.runner.forge.statuses import fact_readers
+from corral.runner.forge.statuses.status import Status, make_status
 
 
 def main() -> None:

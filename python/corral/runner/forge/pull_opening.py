@@ -12,7 +12,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.core.text import printable
 from corral.runner.crashpoints import OPEN_ANSWERED, OPEN_INTENDED, OPEN_RECORDED
-from corral.runner.forge import fact_readers, screening, stacks, targets
+from corral.runner.forge import screening, stacks, targets
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.command_requests import CommandRequest
@@ -28,7 +28,8 @@ from corral.runner.forge.records.journal import (
     record_result,
 )
 from corral.runner.forge.routes import is_branch_name
-from corral.runner.forge.status import Facts, make_status
+from corral.runner.forge.statuses import fact_readers
+from corral.runner.forge.statuses.status import Facts, make_status
 from corral.runner.storage.directories import make_private
 
 TITLE_MAX_CHARS: Final = 240

@@ -6,7 +6,7 @@ from http import HTTPStatus
 from typing import Final
 
 from corral.core.text import join_paragraphs, printable
-from corral.runner.forge import fact_readers, screening
+from corral.runner.forge import screening
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.discussions import Discussion
@@ -14,8 +14,9 @@ from corral.runner.forge.facts import Check, CheckState, Issue, Pull
 from corral.runner.forge.quoting import WARNING, quote_label, quote_lines
 from corral.runner.forge.records.sightings import record_sighting
 from corral.runner.forge.routes import ForgeRoute
-from corral.runner.forge.status import ChecksResult, Facts, Status, make_status
-from corral.runner.forge.status_texts import describe_status
+from corral.runner.forge.statuses import fact_readers
+from corral.runner.forge.statuses.status import ChecksResult, Facts, Status, make_status
+from corral.runner.forge.statuses.status_texts import describe_status
 
 CHECKS_MAX: Final = 40
 LOGS_MAX: Final = 3

@@ -24,7 +24,7 @@ from corral.core.wire.costs import TaskCost
 from corral.runner.forge import conversations, issue_results, push_texts
 from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.records import journal
-from corral.runner.forge.status import Status
+from corral.runner.forge.statuses.status import Status
 from corral.runner.projects.git import Git
 from corral.runner.projects.lineage import read_lineage
 from corral.runner.protocol.forge_route import ForgeRoute

@@ -7,8 +7,8 @@ from urllib.parse import quote
 from corral.core.text import join_paragraphs, printable
 from corral.core.wire.push_line import LABEL, NO_NEW_PUSH
 from corral.runner.forge.records.journal import Entry, Step
-from corral.runner.forge.status import Status
-from corral.runner.forge.status_texts import describe_status
+from corral.runner.forge.statuses.status import Status
+from corral.runner.forge.statuses.status_texts import describe_status
 
 BRANCHES_SHOWN_MAX: Final = 3
 NAME_MAX_CHARS: Final = 80

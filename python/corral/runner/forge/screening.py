@@ -15,12 +15,12 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from corral.runner.forge import fact_readers
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.facts import Comment, Edit, Issue, Pull
 from corral.runner.forge.records.hand_overs import HandOver, digest_issue, read_hand_over
 from corral.runner.forge.routes import ForgeRoute, find_stem, is_followed_up, is_unattended
+from corral.runner.forge.statuses import fact_readers
 
 _NO_WRITERS: Final = "no writer has written them"
 _TOO_LATE: Final = "a non-writer may have written or edited them after the hand-over"

@@ -12,12 +12,12 @@ from typing import Final
 
 from corral.core.text import storable
 from corral.core.wire.issues import TEXT_MAX_CHARS, IssueState
-from corral.runner.forge import fact_readers
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.records.hand_overs import digest_issue
 from corral.runner.forge.routes import ForgeRoute, hide_token
+from corral.runner.forge.statuses import fact_readers
 from corral.runner.issues.facts import IssueFacts
 
 REQUESTS_MAX: Final = 4  # at a time

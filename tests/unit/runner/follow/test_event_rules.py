@@ -12,7 +12,7 @@ from corral.runner.follow.event_rules import Obstacle
 from corral.runner.follow.records import Address, PullRecord
 from corral.runner.follow.snapshots import ReadDepth, Snapshot, add_reviews
 from corral.runner.forge.facts import Check, CheckState, Comment, Pull, ReviewVerdict
-from corral.runner.forge.status import Facts, make_status
+from corral.runner.forge.statuses.status import Facts, make_status
 from corral.runner.protocol.messages import decode_event
 from corral.runner.storage.directories import Channel
 from corral.runner.storage.records import PROJECT

@@ -24,7 +24,7 @@ from corral.runner.forge.facts import Pull
 from corral.runner.forge.records import home_branches, journal, sightings
 from corral.runner.forge.records.journal import Entry, Step
 from corral.runner.forge.setup.tokens import build_routes
-from corral.runner.forge.status import Status
+from corral.runner.forge.statuses.status import Status
 from corral.runner.protocol.messages import RunOutcome, RunResult
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel

@@ -6,7 +6,7 @@ import pytest
 
 from corral.runner.follow.event_rules import apply_snapshot
 from corral.runner.follow.records import Address
-from corral.runner.forge.status import ChecksResult
+from corral.runner.forge.statuses.status import ChecksResult
 from tests.unit.runner.follow.test_event_rules import (
     MINUTE,
     NOW,

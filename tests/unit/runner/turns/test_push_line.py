@@ -18,7 +18,7 @@ from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.push_texts import describe_entries, has_unknown_result
 from corral.runner.forge.records import journal
 from corral.runner.forge.records.journal import Entry, Step
-from corral.runner.forge.status import ChecksResult, Status
+from corral.runner.forge.statuses.status import ChecksResult, Status
 from corral.runner.protocol.messages import (
     Finished,
     Forget,

@@ -19,13 +19,14 @@ from corral.runner.follow.labels.rules import Findings, LabelRecord, Mark, Readi
 from corral.runner.follow.poll_main import START_MAX_S, TIMEOUT_S, describe_failure
 from corral.runner.follow.poll_messages import PollRequest, PollResult, parse_poll_request
 from corral.runner.follow.quotas import update_quotas
-from corral.runner.forge import fact_readers, named_json
+from corral.runner.forge import named_json
 from corral.runner.forge.api.base import Forge, format_time
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.api.response_cache import ResponseCache
 from corral.runner.forge.facts import Issue
 from corral.runner.forge.routes import hide_token
+from corral.runner.forge.statuses import fact_readers
 
 # For this long after a change, its event may be missing, and another may not move `Issue.updated`.
 UNSETTLED: Final = timedelta(seconds=65)

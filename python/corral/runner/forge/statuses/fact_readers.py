@@ -11,7 +11,7 @@ from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.facts import DiscussionPart, Pull
 from corral.runner.forge.records import home_branches
-from corral.runner.forge.status import Facts
+from corral.runner.forge.statuses.status import Facts
 
 
 async def read_branch(forge: Forge, branch: str) -> Facts:

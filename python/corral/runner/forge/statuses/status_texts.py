@@ -3,7 +3,7 @@
 They contain no text from the forge.
 """
 
-from corral.runner.forge.status import ChecksResult, Status
+from corral.runner.forge.statuses.status import ChecksResult, Status
 
 
 def describe_status(status: Status) -> str:
