@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from corral.core.errors import UsageError
 from corral.core.text import storable
-from corral.runner.forge.quoting import redact
+from corral.runner.forge.reading.quoting import redact
 from corral.runner.forge.routes import ForgeRoute, is_branch_name, owns_branch
 
 

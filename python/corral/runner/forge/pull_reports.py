@@ -6,12 +6,12 @@ from http import HTTPStatus
 from typing import Final
 
 from corral.core.text import join_paragraphs, printable
-from corral.runner.forge import screening
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
-from corral.runner.forge.discussions import Discussion
 from corral.runner.forge.facts import Check, CheckState, Issue, Pull
-from corral.runner.forge.quoting import WARNING, quote_label, quote_lines
+from corral.runner.forge.reading import screening
+from corral.runner.forge.reading.discussions import Discussion
+from corral.runner.forge.reading.quoting import WARNING, quote_label, quote_lines
 from corral.runner.forge.records.sightings import record_sighting
 from corral.runner.forge.routes import ForgeRoute
 from corral.runner.forge.statuses import fact_readers

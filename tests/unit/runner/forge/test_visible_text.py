@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.runner.forge.visible_text import remove_hidden
+from corral.runner.forge.reading.visible_text import remove_hidden
 
 pytestmark = pytest.mark.suite("quick")
 

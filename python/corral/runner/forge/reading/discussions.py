@@ -6,10 +6,16 @@ from typing import Final
 from corral.core.errors import UsageError
 from corral.core.text import storable
 from corral.runner.forge.facts import Comment, Issue, Pull
-from corral.runner.forge.quoting import Page, Passage, divide_pages, quote_label, quote_lines
+from corral.runner.forge.reading.quoting import (
+    Page,
+    Passage,
+    divide_pages,
+    quote_label,
+    quote_lines,
+)
+from corral.runner.forge.reading.screening import Selection
+from corral.runner.forge.reading.visible_text import remove_hidden
 from corral.runner.forge.routes import ForgeRoute
-from corral.runner.forge.screening import Selection
-from corral.runner.forge.visible_text import remove_hidden
 
 TEXT_MAX_CHARS: Final = 1_000_000  # GitLab's limit for a note
 SHORT_DESCRIPTION_CHARS: Final = 2000  # a longer one follows a pull request's reviews

@@ -8,7 +8,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from typing import Final, NamedTuple
 
-from corral.runner.forge.markdown_blocks import ATTRIBUTES, split_blocks
+from corral.runner.forge.reading.markdown_blocks import ATTRIBUTES, split_blocks
 
 # One joiner or variation selector after a visible character shapes emoji and some scripts.
 _SHAPING: Final = "\u200c\u200d\ufe00-\ufe0f\U000e0100-\U000e01ef"

@@ -1,0 +1,1 @@
+"""The reading of other people's text."""
