@@ -21,7 +21,7 @@ async def serve_forge(
     route: ForgeRoute, http: ClientSession, request: BaseRequest
 ) -> StreamResponse:
     """Answer a request to the forge port. The handlers are imported late, for a fast start."""
-    from corral.runner.forge.git_proxy import GitProxy
+    from corral.runner.forge.pushing.git_proxy import GitProxy
 
     if not request.path.startswith("/pr/"):
         return await GitProxy(route, http).handle(request)

@@ -35,7 +35,7 @@ class ForgeRoute(TypedDict):
     chat_mark: NotRequired[str]  # likewise: a file that exists once it has served a person's chat
     sightings: NotRequired[str]  # likewise: the file of `forge.records.sightings`
     search_path: NotRequired[str]  # likewise: a PATH with git that no agent can change
-    follow_up: NotRequired[FollowUp]  # see `forge.follow_ups`
+    follow_up: NotRequired[FollowUp]  # see `forge.pushing.follow_ups`
     issue: NotRequired[int]  # the number, in an issue task's conversation
     is_by_label: NotRequired[bool]  # that task has a follow-up turn's limits
     issue_record: NotRequired[str]  # with `issue`: the file of `forge.records.hand_overs`

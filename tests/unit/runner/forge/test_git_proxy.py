@@ -13,8 +13,8 @@ import pytest
 from aiohttp.test_utils import RawTestServer
 
 from corral.core.http import client
-from corral.runner.forge import ancestry, pushes
 from corral.runner.forge.proxy_main import serve_forge
+from corral.runner.forge.pushing import ancestry, pushes
 from corral.runner.forge.records.journal import read_entries
 from corral.runner.forge.setup.tokens import build_routes
 from corral.runner.network.plan import ForgePlan

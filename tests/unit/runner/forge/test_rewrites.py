@@ -5,7 +5,7 @@ import os
 import pytest
 
 from corral.core.http import client
-from corral.runner.forge import rewrites, scratch_repository
+from corral.runner.forge.pushing import rewrites, scratch_repository
 from tests.harness.forge.mocks import Response
 from tests.harness.https_proxy import HOST, https_proxy
 from tests.unit.runner.forge import test_git_proxy

@@ -18,7 +18,7 @@ from subprocess import DEVNULL, PIPE
 from typing import Final, NamedTuple, cast
 
 from corral.core.http.proxies import find_proxy
-from corral.runner.forge.line_marks import Hunk, parse_hunks
+from corral.runner.forge.pushing.line_marks import Hunk, parse_hunks
 from corral.runner.forge.routes import ForgeRoute, format_git_authorization
 from corral.runner.projects.git_settings import Setting, format_variables
 

@@ -17,8 +17,9 @@ from aiohttp import web
 
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
-from corral.runner.forge import lfs_proxy, pushes, rewrites, routes
-from corral.runner.forge.git_server import (
+from corral.runner.forge import routes
+from corral.runner.forge.pushing import lfs_proxy, pushes, rewrites
+from corral.runner.forge.pushing.git_server import (
     Body,
     Call,
     GitServer,
@@ -26,7 +27,7 @@ from corral.runner.forge.git_server import (
     read_up_to,
     read_whole,
 )
-from corral.runner.forge.pushes import Push
+from corral.runner.forge.pushing.pushes import Push
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.records.journal import Entry, Step, record_intent, record_result
 
@@ -172,7 +173,7 @@ class GitProxy:
         route = self._route
         read = partial(read_up_to, request.content)
         if routes.is_unattended(route):
-            from corral.runner.forge import follow_ups
+            from corral.runner.forge.pushing import follow_ups
 
             return await follow_ups.find_objection(route, push, read)
         if objection := pushes.find_objection(home_branches.list_stems(route), push):

@@ -16,8 +16,12 @@ ours: the journal still names the original commit, and the server still sends it
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from corral.runner.forge import line_marks
-from corral.runner.forge.scratch_repository import ChangedFile, ScratchError, ScratchRepository
+from corral.runner.forge.pushing import line_marks
+from corral.runner.forge.pushing.scratch_repository import (
+    ChangedFile,
+    ScratchError,
+    ScratchRepository,
+)
 
 OWN_PUSHES_FETCHED_MAX: Final = 3  # for each foreign tip; the latest may never have arrived
 

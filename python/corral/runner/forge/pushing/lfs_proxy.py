@@ -17,7 +17,7 @@ import aiohttp
 from aiohttp import web
 
 from corral.runner.forge import routes
-from corral.runner.forge.git_server import Call, GitServer, RefusedError, read_whole
+from corral.runner.forge.pushing.git_server import Call, GitServer, RefusedError, read_whole
 from corral.runner.forge.records.journal import Entry, Step, record_result
 from corral.runner.network.hosts import parse_url
 

@@ -10,12 +10,16 @@ commit that arrives during the check or the upload is safe too.
 import asyncio
 from typing import Final
 
-from corral.runner.forge import ancestry
-from corral.runner.forge.lost_changes import LossSearch
-from corral.runner.forge.pushes import HEADS, Push, Reader
+from corral.runner.forge.pushing import ancestry
+from corral.runner.forge.pushing.lost_changes import LossSearch
+from corral.runner.forge.pushing.pushes import HEADS, Push, Reader
+from corral.runner.forge.pushing.scratch_repository import (
+    ScratchError,
+    ScratchRepository,
+    open_scratch,
+)
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.routes import ForgeRoute
-from corral.runner.forge.scratch_repository import ScratchError, ScratchRepository, open_scratch
 
 PACK_MAX_BYTES = 100 * 1024 * 1024  # of a push that must be compared, which is held in memory
 _LOSES: Final = (

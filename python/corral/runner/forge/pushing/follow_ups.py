@@ -6,10 +6,10 @@ It may not bring back a commit that somebody has force-pushed away.
 
 import asyncio
 
-from corral.runner.forge import ancestry, pushes
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.pushes import HEADS, Push, Reader
+from corral.runner.forge.pushing import ancestry, pushes
+from corral.runner.forge.pushing.pushes import HEADS, Push, Reader
 from corral.runner.forge.records import home_branches, journal
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.routes import ForgeRoute

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Iterator
 from typing import Final
 
-from corral.runner.forge.pushes import Push, Reader
+from corral.runner.forge.pushing.pushes import Push, Reader
 
 PREFIX_MAX_BYTES: Final = 8 * 1024 * 1024  # of the pack; its commits must be in there
 OBJECT_MAX_BYTES: Final = 1024 * 1024
