@@ -8,9 +8,10 @@ import pytest
 
 from corral.core.errors import UsageError
 from corral.core.wire.issues import Assignment
-from corral.runner.forge import command_handlers, conversations
+from corral.runner.forge import conversations
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.command_requests import parse_command_request
+from corral.runner.forge.commands import command_handlers
+from corral.runner.forge.commands.command_requests import parse_command_request
 from corral.runner.issues import lookup_main
 from corral.runner.issues.tasks import IssueTasks
 from corral.runner.storage import records

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from corral.cowboy.cli import check_wait
 from corral.cowboy.main import cli
-from corral.runner.forge import command_handlers
+from corral.runner.forge.commands import command_handlers
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.records.journal import Entry, Step, read_entries
 from corral.runner.forge.routes import URL_VARIABLE

@@ -24,11 +24,12 @@ from corral.runner.follow.poll_messages import (
 )
 from corral.runner.follow.quotas import update_quotas
 from corral.runner.follow.snapshots import ReadDepth, Snapshot, add_reviews
-from corral.runner.forge import named_json, stacks
+from corral.runner.forge import named_json
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import SHAPE_ERRORS, ForgeError
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.api.response_cache import ResponseCache
+from corral.runner.forge.commands import stacks
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.routes import hide_token
 from corral.runner.forge.statuses import fact_readers

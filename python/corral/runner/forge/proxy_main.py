@@ -25,6 +25,6 @@ async def serve_forge(
 
     if not request.path.startswith("/pr/"):
         return await GitProxy(route, http).handle(request)
-    from corral.runner.forge.command_handlers import serve_pull_request
+    from corral.runner.forge.commands.command_handlers import serve_pull_request
 
     return await serve_pull_request(route, request)

@@ -6,8 +6,8 @@ import time
 import pytest
 
 from corral.local.servers.ports import free_port
-from corral.runner.forge import pull_opening
 from corral.runner.forge.api.github import GitHub
+from corral.runner.forge.commands import pull_opening
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, MockPull, Response
 from tests.harness.forge.pull_commands import BRANCH, SECRET, start_agent

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.runner.forge.targets import format_opening_link
+from corral.runner.forge.commands.targets import format_opening_link
 from corral.runner.protocol.forge_route import Upstream
 from tests.harness.forge.mocks import GitHubMock, MockPull
 from tests.harness.forge.pull_commands import BRANCH, start_agent

@@ -12,12 +12,12 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.core.text import printable
 from corral.runner.crashpoints import OPEN_ANSWERED, OPEN_INTENDED, OPEN_RECORDED
-from corral.runner.forge import stacks, targets
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
-from corral.runner.forge.command_requests import CommandRequest
+from corral.runner.forge.commands import stacks, targets
+from corral.runner.forge.commands.command_requests import CommandRequest
+from corral.runner.forge.commands.pull_reports import describe_pull
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.pull_reports import describe_pull
 from corral.runner.forge.reading import screening
 from corral.runner.forge.reading.quoting import quote_label
 from corral.runner.forge.records import home_branches, own_texts

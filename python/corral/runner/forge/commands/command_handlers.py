@@ -12,15 +12,15 @@ from typing import Any, Final
 from aiohttp import web
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.runner.forge import pull_opening, pull_reports
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.command_requests import CommandRequest, parse_command_request
+from corral.runner.forge.commands import pull_opening, pull_reports
+from corral.runner.forge.commands.command_requests import CommandRequest, parse_command_request
+from corral.runner.forge.commands.references import Reference, parse_reference
 from corral.runner.forge.reading import screening
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.records.sightings import record_sighting
-from corral.runner.forge.references import Reference, parse_reference
 from corral.runner.forge.routes import ForgeRoute, hide_token, is_unattended
 from corral.runner.forge.statuses import fact_readers
 from corral.runner.forge.statuses.status import Facts, make_status

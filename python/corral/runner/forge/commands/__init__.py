@@ -1,0 +1,1 @@
+"""`cowboy pr` and `cowboy issue`."""
