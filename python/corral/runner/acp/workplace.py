@@ -49,7 +49,7 @@ from corral.runner.vendors.registry import VENDORS
 
 # Only a conversation in a clone loads the code for merges, and only one with a token the forge's.
 if TYPE_CHECKING:
-    from corral.runner.forge.lookups import Lookups
+    from corral.runner.forge.reporting.lookups import Lookups
     from corral.runner.projects.merges.watch import MergeWatch
 
 INLINE_MAX_BYTES = 64 * 1024  # the bridge makes a file of a longer reply, with its last line
@@ -416,7 +416,7 @@ class Workplace:
     async def _brief_model(self, request: PrepareRequest) -> bool:
         """Return whether the forge says that a pushed branch has ended."""
         from corral.runner.forge import conversations
-        from corral.runner.forge.lookups import Lookups
+        from corral.runner.forge.reporting.lookups import Lookups
 
         conversations.mark_chat(self.channel, request)
         route = self._find_route()

@@ -19,7 +19,7 @@ from corral.runner.follow.event_rules import (
 from corral.runner.follow.records import PullRecord
 from corral.runner.follow.snapshots import Snapshot
 from corral.runner.forge.facts import ReviewVerdict
-from corral.runner.forge.push_texts import format_branch, format_link
+from corral.runner.forge.reporting.push_texts import format_branch, format_link
 from corral.runner.forge.setup.writer_access import REMEDY
 from corral.runner.forge.statuses.status import REASON_MAX_CHARS, Status
 

@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from corral.core.text import join_paragraphs, sanitise_file_name
-from corral.runner.forge.lookups import Lookups
-from corral.runner.forge.push_texts import format_branch
 from corral.runner.forge.records import home_branches, journal
 from corral.runner.forge.records.journal import Step
+from corral.runner.forge.reporting.lookups import Lookups
+from corral.runner.forge.reporting.push_texts import format_branch
 from corral.runner.forge.routes import find_stem
 from corral.runner.forge.statuses.status import Status
 from corral.runner.protocol.forge_route import FollowUp, ForgeRoute, find_upstream

@@ -21,9 +21,10 @@ from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
 from corral.core.wire import push_line
 from corral.core.wire.costs import TaskCost
-from corral.runner.forge import conversations, issue_results, push_texts
-from corral.runner.forge.lookups import Lookups
+from corral.runner.forge import conversations
 from corral.runner.forge.records import journal
+from corral.runner.forge.reporting import issue_results, push_texts
+from corral.runner.forge.reporting.lookups import Lookups
 from corral.runner.forge.statuses.status import Status
 from corral.runner.projects.git import Git
 from corral.runner.projects.lineage import read_lineage

@@ -16,9 +16,9 @@ from corral.core.shapes import as_list
 from corral.core.text import join_paragraphs
 from corral.core.wire.issues import Assignment, Entry, IssueState, Obstacle, Report, Result
 from corral.runner.forge.conversations import SHARED_HOME, read_home
-from corral.runner.forge.lookups import START_TIMEOUT_S
 from corral.runner.forge.records import hand_overs, journal
 from corral.runner.forge.records.journal import Step
+from corral.runner.forge.reporting.lookups import START_TIMEOUT_S
 from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.issues import texts
 from corral.runner.issues.facts import IssueFacts, find_obstacle

@@ -37,7 +37,7 @@ def start_query(
         return IssuesRun(report, on_over)
     pull_query = issue_pulls.decode_query(request.prompt.decode(errors="replace"))
     if pull_query and request.origin.conversations:
-        from corral.runner.forge.pull_search import find_pulls
+        from corral.runner.forge.reporting.pull_search import find_pulls
         from corral.runner.runs.issues_run import IssuesRun
 
         channels = [

@@ -4,9 +4,9 @@ import json
 from unittest.mock import AsyncMock
 
 from corral.runner.forge import conversations
-from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.records.journal import Entry, Step, record_intent
+from corral.runner.forge.reporting.lookups import Lookups
 from corral.runner.forge.statuses.status import Status
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel

@@ -9,7 +9,7 @@ from corral.core.wire import pulls, work
 from corral.core.wire.steering import STEER_ID
 from corral.local.servers.wait import until_async
 from corral.runner.follow import poller
-from corral.runner.forge import lookups
+from corral.runner.forge.reporting import lookups
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.protocol.messages import Forget, Late
 from corral.runner.protocol.names import session_id

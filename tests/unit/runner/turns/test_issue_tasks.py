@@ -7,8 +7,8 @@ from corral.core.wire.chats import Chat as Origin
 from corral.core.wire.issues import Assignment, IssueState, Obstacle
 from corral.core.wire.steering import STEER_ID
 from corral.local.servers.wait import until_true
-from corral.runner.forge import lookups, pull_search
 from corral.runner.forge.conversations import read_home
+from corral.runner.forge.reporting import lookups, pull_search
 from corral.runner.issues import tasks
 from corral.runner.projects.lineage import name_branch
 from corral.runner.protocol.messages import QUESTIONS_OPEN

@@ -12,7 +12,7 @@ from corral.core.errors import ConfigError
 from corral.core.wire.chats import Chat
 from corral.cowboy.runner_plans import build_plans
 from corral.runner.environment import Inheritance
-from corral.runner.forge import lookups
+from corral.runner.forge.reporting import lookups
 from corral.runner.forge.setup.tokens import build_routes
 from corral.runner.network.launch import isolate_command
 from corral.runner.network.plan import Egress, NetworkPlan

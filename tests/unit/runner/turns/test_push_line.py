@@ -14,10 +14,10 @@ from corral.local.servers.wait import until_true
 from corral.runner.acp.output import late_output
 from corral.runner.acp.spending import Spending
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.lookups import Lookups
-from corral.runner.forge.push_texts import describe_entries, has_unknown_result
 from corral.runner.forge.records import journal
 from corral.runner.forge.records.journal import Entry, Step
+from corral.runner.forge.reporting.lookups import Lookups
+from corral.runner.forge.reporting.push_texts import describe_entries, has_unknown_result
 from corral.runner.forge.statuses.status import ChecksResult, Status
 from corral.runner.protocol.messages import (
     Finished,

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from corral.runner.follow import follower
-from corral.runner.forge import lookups
+from corral.runner.forge.reporting import lookups
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.protocol.messages import Late
 from tests.harness.agents.lab import write

@@ -12,9 +12,9 @@ from typing import Final
 from corral.core import logs
 from corral.core.wire.issue_pulls import PullQuery, PullReport
 from corral.core.wire.issues import Result
-from corral.runner.forge import push_texts
-from corral.runner.forge.lookups import START_TIMEOUT_S
 from corral.runner.forge.records import journal
+from corral.runner.forge.reporting import push_texts
+from corral.runner.forge.reporting.lookups import START_TIMEOUT_S
 from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.lineage import read_lineage

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from corral.core import logs
-from corral.runner.forge import push_texts
 from corral.runner.forge.records import home_branches
+from corral.runner.forge.reporting import push_texts
 from corral.runner.forge.routes import ForgeRoute
 from corral.runner.forge.statuses.status import Status, parse_status
 from corral.runner.projects.git import CommandError, Git
