@@ -4,10 +4,10 @@ import subprocess
 
 import pytest
 
-from corral.runner.projects.git import CommandError
-from corral.runner.projects.git_settings import format_variables
-from corral.runner.projects.history import History
 from corral.runner.projects.merges.squashes import has_changes
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.git_settings import format_variables
+from corral.runner.projects.repositories.history import History
 from tests.harness.forge.mocks import GIT_ENV
 
 BRANCH = """save() { git add .; git commit -qm "$1"; }

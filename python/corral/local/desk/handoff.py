@@ -21,7 +21,7 @@ from corral.local.config.description import USER
 from corral.local.config.read import find_path
 from corral.local.desk import dialogue, runners
 from corral.local.desk.runners import Runner
-from corral.runner.projects.repository import find_worktree
+from corral.runner.projects.repositories.repository import find_worktree
 from corral.runner.vendors.default import Vendor
 from corral.runner.vendors.registry import VENDORS, find_vendor
 from corral.runner.vendors.session_files import SESSION_ID, TURN_BYTES, read_entries

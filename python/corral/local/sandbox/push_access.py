@@ -20,7 +20,7 @@ from corral.runner.planning.git_servers import (
     read_output,
     read_ssh_options,
 )
-from corral.runner.projects import git_settings
+from corral.runner.projects.repositories import git_settings
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.sandbox.system_files import SSH_KEY
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.runner.planning.git_servers import ask_git
-from corral.runner.projects import git_settings
+from corral.runner.projects.repositories import git_settings
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.sandbox.imports import read_own
 from corral.runner.sandbox.system_files import SSH_KEY

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from corral.runner.projects.repository import resolve
+from corral.runner.projects.repositories.repository import resolve
 from corral.runner.sandbox import nix
 from corral.runner.sandbox.confinement import SandboxPlan
 from corral.runner.sandbox.copies import read_if_possible

@@ -14,7 +14,7 @@ from corral.local.tools.discovery import list_programs
 from corral.local.tools.installations import holds_secrets
 from corral.local.tools.scripts import has_secret, read_script
 from corral.local.tools.sockets import list_visible_sockets
-from corral.runner.projects.repository import follow_git_file, resolve
+from corral.runner.projects.repositories.repository import follow_git_file, resolve
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from corral.runner.sandbox.layout import Access, Layout, is_within
 from corral.runner.sandbox.programs import list_companions, trace_links

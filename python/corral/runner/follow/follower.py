@@ -25,7 +25,7 @@ from corral.runner.forge import conversations
 from corral.runner.forge.records import journal, sightings
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.statuses.status import Status
-from corral.runner.projects.git import Git
+from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.messages import REPLY_OUTCOMES, PrepareRequest, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.quiet import QUIET_REPLY

@@ -27,7 +27,7 @@ from corral.runner.follow.snapshots import ReadDepth, Snapshot
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.setup.writer_access import REMEDY
 from corral.runner.forge.statuses.status import ChecksResult
-from corral.runner.projects.git import CommandError, Git
+from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.python_command import build_python_command

@@ -7,7 +7,7 @@ from typing import Final
 from corral.core.diagnosis.findings import Finding, fault
 from corral.runner.follow.poller import CHILD_TIMEOUT_S
 from corral.runner.forge.setup import writer_access
-from corral.runner.projects.git import CommandError, Git
+from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.python_command import build_python_command
 from corral.runner.sandbox.confinement import OUTSIDE

@@ -26,8 +26,8 @@ from corral.runner.forge.records import journal
 from corral.runner.forge.reporting import issue_results, push_texts
 from corral.runner.forge.reporting.lookups import Lookups
 from corral.runner.forge.statuses.status import Status
-from corral.runner.projects.git import Git
 from corral.runner.projects.lineage import read_lineage
+from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import REPLY_OUTCOMES, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan

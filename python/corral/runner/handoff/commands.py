@@ -13,7 +13,7 @@ from corral.runner.acp.workplace import Workplace
 from corral.runner.handoff import folder_work, session_copy, switches
 from corral.runner.handoff.desk import Desk
 from corral.runner.handoff.switches import Bookmark, Offer
-from corral.runner.projects.git import CommandError
+from corral.runner.projects.repositories.git import CommandError
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import DEFAULT_PROJECT
 from corral.runner.replies.choices import escape, format_name

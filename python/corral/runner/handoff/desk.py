@@ -23,7 +23,7 @@ from corral.runner.handoff import switches
 from corral.runner.handoff.locks import TerminalLocks
 from corral.runner.handoff.switches import ChatRecord, Offer
 from corral.runner.projects.projects import Location
-from corral.runner.projects.repository import find_worktree
+from corral.runner.projects.repositories.repository import find_worktree
 from corral.runner.protocol.messages import CHANNEL_BUSY, IN_TERMINAL, PrepareRequest
 from corral.runner.protocol.names import DEFAULT_PROJECT
 from corral.runner.protocol.plan import build_search_path

@@ -22,7 +22,7 @@ from corral.runner.forge.reporting.lookups import START_TIMEOUT_S
 from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.issues import texts
 from corral.runner.issues.facts import IssueFacts, find_obstacle
-from corral.runner.projects.git import CommandError, Git
+from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan

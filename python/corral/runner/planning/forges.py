@@ -17,7 +17,7 @@ from corral.runner.network.plan import ForgePlan
 from corral.runner.planning.git_servers import ask_git, find_server, is_changeable, parse_server
 from corral.runner.planning.upstreams import Upstreams
 from corral.runner.prerequisites import find_project_problem
-from corral.runner.projects import git_settings
+from corral.runner.projects.repositories import git_settings
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 
 

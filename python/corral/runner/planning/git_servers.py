@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from corral.core.errors import UsageError
 from corral.runner.network.hosts import Host, parse_host, parse_url
-from corral.runner.projects import git_settings
+from corral.runner.projects.repositories import git_settings
 from corral.runner.sandbox.confinement import Sandbox, build_ssh_command
 from corral.runner.sandbox.layout import is_within
 from corral.runner.sandbox.programs import trace_links

@@ -10,7 +10,7 @@ from typing import Any
 
 from corral.core.errors import ConfigError
 from corral.runner.acp.tools import mcp
-from corral.runner.projects.repository import follow_git_file
+from corral.runner.projects.repositories.repository import follow_git_file
 from corral.runner.sandbox.confinement import SandboxPlan
 from corral.runner.sandbox.imports import select_vendors
 from corral.runner.sandbox.layout import TEMPORARY, is_within

@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from corral.runner.projects.fetching import FetchError, FreshClone
-from corral.runner.projects.pushed_branches import CLONED_REFS
-from corral.runner.projects.repository import Repository
+from corral.runner.projects.repositories.fetching import FetchError, FreshClone
+from corral.runner.projects.repositories.pushed_branches import CLONED_REFS
+from corral.runner.projects.repositories.repository import Repository
 from corral.runner.replies.choices import escape
 
 NOT_CHECKED_OUT = "its files could not be checked out"

@@ -23,7 +23,6 @@ from corral.runner import crashpoints
 from corral.runner.network.plan import Egress
 from corral.runner.projects.clone_paths import ClonePaths, parse_project
 from corral.runner.projects.clone_requests import CloneRequest, NoRoomError, SourceError
-from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.kept_files.store import KeptFiles, Restored
 from corral.runner.projects.lineage import Lineage
 from corral.runner.projects.manifests import (
@@ -33,10 +32,11 @@ from corral.runner.projects.manifests import (
     write_manifest,
 )
 from corral.runner.projects.merges.clone import UsedClone
-from corral.runner.projects.pushed_branches import record_pushed_branch
-from corral.runner.projects.repository import resolve
-from corral.runner.projects.unfinished import list_work
-from corral.runner.projects.working_tree import RepositoryError
+from corral.runner.projects.repositories.git import CommandError, Git
+from corral.runner.projects.repositories.pushed_branches import record_pushed_branch
+from corral.runner.projects.repositories.repository import resolve
+from corral.runner.projects.repositories.unfinished import list_work
+from corral.runner.projects.repositories.working_tree import RepositoryError
 from corral.runner.protocol.messages import Clone, RunOutcome
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.outcome import AgentError

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from corral.runner.projects.git import CommandError
+from corral.runner.projects.repositories.git import CommandError
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.replies.outcome import AgentError
 

@@ -8,22 +8,22 @@ from pathlib import Path
 
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
-from corral.runner.projects import git_settings
 from corral.runner.projects.bases import Base, Start
 from corral.runner.projects.clone_requests import CloneRequest, SourceError
-from corral.runner.projects.fetching import FETCH, NO_REFLOG, FetchError, FreshClone
-from corral.runner.projects.git import CommandError, Git
-from corral.runner.projects.git_settings import Setting
 from corral.runner.projects.ignored_files import IgnoredFiles
 from corral.runner.projects.manifests import Manifest, write_manifest
 from corral.runner.projects.private_work import PRIVATE_REFS, PrivateWork
 from corral.runner.projects.published_bases import PublishedBase
-from corral.runner.projects.pushed_branches import (
+from corral.runner.projects.repositories import git_settings
+from corral.runner.projects.repositories.fetching import FETCH, NO_REFLOG, FetchError, FreshClone
+from corral.runner.projects.repositories.git import CommandError, Git
+from corral.runner.projects.repositories.git_settings import Setting
+from corral.runner.projects.repositories.pushed_branches import (
     BRANCH_KEY,
     CLONED_REFS,
     read_pushed_branch,
 )
-from corral.runner.projects.repository import (
+from corral.runner.projects.repositories.repository import (
     IGNORED,
     Repository,
     is_detached,

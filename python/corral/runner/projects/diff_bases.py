@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from corral.runner.projects.working_tree import WorkingTree
+from corral.runner.projects.repositories.working_tree import WorkingTree
 
 _EMPTY = "an empty repository"
 _START = "this conversation's start"

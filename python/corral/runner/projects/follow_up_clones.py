@@ -3,10 +3,10 @@
 import asyncio
 from typing import Final
 
-from corral.runner.projects.fetching import FETCH_TIMEOUT_S
-from corral.runner.projects.git import CommandError
 from corral.runner.projects.merges.clone import UsedClone
-from corral.runner.projects.unfinished import list_work
+from corral.runner.projects.repositories.fetching import FETCH_TIMEOUT_S
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.unfinished import list_work
 
 _NOT_UPDATED: Final = (
     "Note from the chat system: your clone was not brought to the pull request's latest commit, "

@@ -6,10 +6,10 @@ import os
 from pathlib import Path
 
 from corral.core.files import decode
-from corral.runner.projects.fetching import FreshClone
-from corral.runner.projects.git import NO_HOOKS, CommandError, Git
 from corral.runner.projects.regular_files import NotRegularError, read_regular_file
-from corral.runner.projects.repository import Repository, resolve
+from corral.runner.projects.repositories.fetching import FreshClone
+from corral.runner.projects.repositories.git import NO_HOOKS, CommandError, Git
+from corral.runner.projects.repositories.repository import Repository, resolve
 from corral.runner.replies.choices import escape
 from corral.runner.replies.redaction import FILE_MAX_BYTES, list_plain_words
 

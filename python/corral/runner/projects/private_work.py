@@ -12,10 +12,10 @@ import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from corral.runner.projects.fetching import NO_REFLOG, FetchError, FreshClone
-from corral.runner.projects.git import Git
-from corral.runner.projects.pushed_branches import CLONED_REFS
-from corral.runner.projects.repository import Repository
+from corral.runner.projects.repositories.fetching import NO_REFLOG, FetchError, FreshClone
+from corral.runner.projects.repositories.git import Git
+from corral.runner.projects.repositories.pushed_branches import CLONED_REFS
+from corral.runner.projects.repositories.repository import Repository
 from corral.runner.sandbox.confinement import OUTSIDE
 
 # The source's refs while the clone is built. They tell a fetch what it need not download.

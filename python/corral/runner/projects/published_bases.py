@@ -10,11 +10,16 @@ from typing import NamedTuple
 
 from corral.runner.projects.bases import NOT_CHECKED_OUT, Start, describe_unfetched
 from corral.runner.projects.clone_requests import CloneRequest
-from corral.runner.projects.fetching import FETCH_TIMEOUT_S, NO_REFLOG, FetchError, FreshClone
-from corral.runner.projects.git import CommandError
 from corral.runner.projects.merges.squashes import has_changes
-from corral.runner.projects.pushed_branches import CLONED_REFS
-from corral.runner.projects.repository import Repository
+from corral.runner.projects.repositories.fetching import (
+    FETCH_TIMEOUT_S,
+    NO_REFLOG,
+    FetchError,
+    FreshClone,
+)
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.pushed_branches import CLONED_REFS
+from corral.runner.projects.repositories.repository import Repository
 from corral.runner.protocol.forge_route import find_upstream
 from corral.runner.protocol.names import is_corrals_branch
 from corral.runner.replies.choices import escape

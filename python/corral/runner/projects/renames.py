@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict
 from pathlib import PurePath
 
-from corral.runner.projects.working_tree import Change
+from corral.runner.projects.repositories.working_tree import Change
 
 SOURCES_MAX = 16  # of a line; a more common one does not tell files apart
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.shapes import as_object
-from corral.runner.projects.repository import Repository, resolve
+from corral.runner.projects.repositories.repository import Repository, resolve
 from corral.runner.replies.choices import escape
 from corral.runner.vendors.claude import LOCAL_RULES, SHARED_RULES
 from corral.runner.vendors.registry import VENDORS

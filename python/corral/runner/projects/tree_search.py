@@ -9,9 +9,9 @@ from itertools import islice
 from pathlib import Path
 
 from corral.core.shapes import as_object
-from corral.runner.projects.git import CommandError, Git
-from corral.runner.projects.repository import resolve
-from corral.runner.projects.working_tree import (
+from corral.runner.projects.repositories.git import CommandError, Git
+from corral.runner.projects.repositories.repository import resolve
+from corral.runner.projects.repositories.working_tree import (
     NoRepositoryError,
     RepositoryError,
     WorkingTree,

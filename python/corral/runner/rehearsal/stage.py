@@ -16,10 +16,15 @@ from corral.runner.network.refusals import take_refusals
 from corral.runner.projects import environment_script
 from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.clone_requests import CloneRequest
-from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.lineage import name_branch
 from corral.runner.projects.projects import Location
-from corral.runner.projects.repository import IGNORED, Repository, list_uncommitted, read_repository
+from corral.runner.projects.repositories.git import CommandError, Git
+from corral.runner.projects.repositories.repository import (
+    IGNORED,
+    Repository,
+    list_uncommitted,
+    read_repository,
+)
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.rehearsal.shell import COMMAND, Shell

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from corral.runner.projects import checkouts
-from corral.runner.projects.pushed_branches import read_pushed_branch
+from corral.runner.projects.repositories.pushed_branches import read_pushed_branch
 
 GIT = "git -c user.name=test -c user.email=test@example.org"
 COMMIT = f"{GIT} commit -q --allow-empty -m work"

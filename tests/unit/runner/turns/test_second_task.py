@@ -11,7 +11,7 @@ from pydantic import ValidationError
 
 from corral.cowboy.config import Project
 from corral.local.servers.wait import until_true
-from corral.runner.projects import fetching
+from corral.runner.projects.repositories import fetching
 from corral.runner.protocol.messages import Finished, Go, Kill
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.supervision import agent_process

@@ -24,7 +24,7 @@ from corral.runner.follow.poller import (
 from corral.runner.follow.snapshots import parse_time_ms
 from corral.runner.forge import named_json
 from corral.runner.forge.setup.identity import identify_repository
-from corral.runner.projects.git import CommandError
+from corral.runner.projects.repositories.git import CommandError
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import Late, RunOutcome, RunResult
 from corral.runner.python_command import build_python_command

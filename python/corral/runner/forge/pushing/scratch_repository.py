@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, cast
 from corral.core.http.proxies import find_proxy
 from corral.runner.forge.pushing.line_marks import Hunk, parse_hunks
 from corral.runner.forge.routes import ForgeRoute, format_git_authorization
-from corral.runner.projects.git_settings import Setting, format_variables
+from corral.runner.projects.repositories.git_settings import Setting, format_variables
 
 FOLDER: Final = "push-checks"  # beside the journals, where no sandbox sees it
 LIFETIME_MAX_S = 300.0

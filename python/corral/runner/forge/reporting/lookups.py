@@ -13,7 +13,7 @@ from corral.runner.forge.records import home_branches
 from corral.runner.forge.reporting import push_texts
 from corral.runner.forge.routes import ForgeRoute
 from corral.runner.forge.statuses.status import Status, parse_status
-from corral.runner.projects.git import CommandError, Git
+from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.python_command import build_python_command
 from corral.runner.sandbox.confinement import OUTSIDE
 

@@ -16,8 +16,8 @@ from corral.runner.forge.records import journal
 from corral.runner.forge.reporting import push_texts
 from corral.runner.forge.reporting.lookups import START_TIMEOUT_S
 from corral.runner.forge.setup.identity import identify_repository
-from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.lineage import read_lineage
+from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.python_command import build_python_command
 from corral.runner.sandbox.confinement import OUTSIDE

@@ -9,9 +9,9 @@ from itertools import pairwise
 from pathlib import Path, PurePath
 from typing import Final
 
-from corral.runner.projects.git import Git
-from corral.runner.projects.repository import resolve
-from corral.runner.projects.unfinished import list_submodule_trees
+from corral.runner.projects.repositories.git import Git
+from corral.runner.projects.repositories.repository import resolve
+from corral.runner.projects.repositories.unfinished import list_submodule_trees
 
 CLONE_MAX_BYTES = 64 * 1024 * 1024
 FILES_MAX = 20_000

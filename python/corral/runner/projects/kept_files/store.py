@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 
 from corral.core import logs
 from corral.core.text import sanitise_file_name
-from corral.runner.projects.git import Git
-from corral.runner.projects.repository import resolve
-from corral.runner.projects.unfinished import list_submodule_trees
+from corral.runner.projects.repositories.git import Git
+from corral.runner.projects.repositories.repository import resolve
+from corral.runner.projects.repositories.unfinished import list_submodule_trees
 from corral.runner.replies.choices import format_name
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel, make_private, write_durably

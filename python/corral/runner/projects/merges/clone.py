@@ -5,10 +5,10 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from corral.runner.network.plan import Egress
-from corral.runner.projects.git import NO_HOOKS, Git
-from corral.runner.projects.git_settings import Setting, format_variables
-from corral.runner.projects.history import History
-from corral.runner.projects.working_tree import OUTPUT_MAX_BYTES, WorkingTree
+from corral.runner.projects.repositories.git import NO_HOOKS, Git
+from corral.runner.projects.repositories.git_settings import Setting, format_variables
+from corral.runner.projects.repositories.history import History
+from corral.runner.projects.repositories.working_tree import OUTPUT_MAX_BYTES, WorkingTree
 from corral.runner.sandbox.confinement import Grant
 
 

@@ -9,19 +9,19 @@ import contextlib
 import re
 from pathlib import Path
 
-from corral.runner.projects.fetching import FETCH
-from corral.runner.projects.git import CommandError
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.pushes import Branches, read_branches
 from corral.runner.projects.merges.remotes import Remote
 from corral.runner.projects.merges.squashes import is_squashed
-from corral.runner.projects.pushed_branches import (
+from corral.runner.projects.repositories.fetching import FETCH
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.pushed_branches import (
     BRANCH_KEY,
     CLONED_REFS,
     FETCHED_REFS,
     read_pushed_branch,
 )
-from corral.runner.projects.unfinished import list_submodules
+from corral.runner.projects.repositories.unfinished import list_submodules
 
 HOLDERS_MAX = 10  # of the remote branches that had a commit
 

@@ -3,12 +3,12 @@
 import contextlib
 from typing import NamedTuple
 
-from corral.runner.projects.git import CommandError
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.pushes import Branches, Push
 from corral.runner.projects.merges.remotes import Remote
 from corral.runner.projects.merges.squashes import is_squashed
-from corral.runner.projects.pushed_branches import CLONED_REFS
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.pushed_branches import CLONED_REFS
 
 
 class Fate(NamedTuple):

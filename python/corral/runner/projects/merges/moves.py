@@ -11,17 +11,21 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-from corral.runner.projects.fetching import FETCH, FETCH_TIMEOUT_S
-from corral.runner.projects.git import CommandError
-from corral.runner.projects.history import FileChange
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.fates import Fate
 from corral.runner.projects.merges.pushes import Branches
-from corral.runner.projects.other_work import find_operation
-from corral.runner.projects.pushed_branches import BRANCH_KEY, CLONED_REFS, FETCHED_REFS
-from corral.runner.projects.repository import resolve
-from corral.runner.projects.unfinished import list_work
-from corral.runner.projects.working_tree import ABSENT
+from corral.runner.projects.repositories.fetching import FETCH, FETCH_TIMEOUT_S
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.history import FileChange
+from corral.runner.projects.repositories.other_work import find_operation
+from corral.runner.projects.repositories.pushed_branches import (
+    BRANCH_KEY,
+    CLONED_REFS,
+    FETCHED_REFS,
+)
+from corral.runner.projects.repositories.repository import resolve
+from corral.runner.projects.repositories.unfinished import list_work
+from corral.runner.projects.repositories.working_tree import ABSENT
 from corral.runner.replies.choices import format_name
 
 _SUBMODULE = "160000"  # as a mode

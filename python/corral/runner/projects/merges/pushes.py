@@ -7,8 +7,8 @@ import re
 from typing import NamedTuple
 
 from corral.runner.projects.merges.clone import UsedClone
-from corral.runner.projects.pushed_branches import read_pushed_branch
-from corral.runner.projects.working_tree import ReflogEntry
+from corral.runner.projects.repositories.pushed_branches import read_pushed_branch
+from corral.runner.projects.repositories.working_tree import ReflogEntry
 
 _FIELDS = "--format=%(refname) %(objectname) %(symref) %(upstream) %(HEAD)"
 _FIRST_CHECKOUT = re.compile(r"checkout: moving from (\S+) to ")

@@ -8,12 +8,12 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from corral.runner.projects.fetching import FETCH
-from corral.runner.projects.git import CommandError
-from corral.runner.projects.git_settings import Setting
-from corral.runner.projects.history import History
 from corral.runner.projects.merges.clone import UsedClone
-from corral.runner.projects.pushed_branches import FETCHED_REFS
+from corral.runner.projects.repositories.fetching import FETCH
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.git_settings import Setting
+from corral.runner.projects.repositories.history import History
+from corral.runner.projects.repositories.pushed_branches import FETCHED_REFS
 
 REQUESTS_MAX = 10  # the newest pull requests that are searched for a branch
 

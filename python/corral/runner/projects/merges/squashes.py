@@ -6,12 +6,12 @@ Functions raise `RepositoryError`, `CommandError` and `OSError`.
 import contextlib
 import re
 
-from corral.runner.projects.git import CommandError
-from corral.runner.projects.git_settings import Setting
-from corral.runner.projects.history import History
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.remotes import Remote, keep_fetched
-from corral.runner.projects.pushed_branches import FETCHED_REFS
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.git_settings import Setting
+from corral.runner.projects.repositories.history import History
+from corral.runner.projects.repositories.pushed_branches import FETCHED_REFS
 
 TRIAL_MERGES_MAX = 30
 

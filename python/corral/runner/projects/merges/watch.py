@@ -12,15 +12,15 @@ from typing import NamedTuple
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
-from corral.runner.projects.fetching import FETCH_TIMEOUT_S
-from corral.runner.projects.git import CommandError
 from corral.runner.projects.lineage import Lineage
 from corral.runner.projects.merges import moves
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.fates import Fate, FateFinder
 from corral.runner.projects.merges.moves import Move
 from corral.runner.projects.merges.pushes import Push, read_branches
-from corral.runner.projects.working_tree import RepositoryError
+from corral.runner.projects.repositories.fetching import FETCH_TIMEOUT_S
+from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.working_tree import RepositoryError
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.choices import format_name
 from corral.runner.tasks import report_errors

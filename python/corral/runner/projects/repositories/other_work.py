@@ -5,9 +5,9 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from corral.runner.projects.pushed_branches import CLONED_REFS
-from corral.runner.projects.repository import follow_git_file
-from corral.runner.projects.working_tree import HISTORY_MAX, WorkingTree
+from corral.runner.projects.repositories.pushed_branches import CLONED_REFS
+from corral.runner.projects.repositories.repository import follow_git_file
+from corral.runner.projects.repositories.working_tree import HISTORY_MAX, WorkingTree
 
 NAMES_MAX = 3
 _OPERATIONS = {

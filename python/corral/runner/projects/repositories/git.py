@@ -10,8 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from corral.runner.network.plan import Egress
-from corral.runner.projects import config_hooks
-from corral.runner.projects.git_settings import format_variables
+from corral.runner.projects.repositories import config_hooks
+from corral.runner.projects.repositories.git_settings import format_variables
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.plan import DEFAULT_ENVIRONMENT, TOKEN_VARIABLE, AcpPlan
 from corral.runner.sandbox.confinement import OUTSIDE, Grant

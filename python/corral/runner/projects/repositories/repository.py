@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from corral.runner.projects.git import NO_HOOKS, CommandError, Git
-from corral.runner.projects.git_settings import (
+from corral.runner.projects.repositories.git import NO_HOOKS, CommandError, Git
+from corral.runner.projects.repositories.git_settings import (
     ALLOW_BARE,
     LIST_SETTINGS,
     Setting,

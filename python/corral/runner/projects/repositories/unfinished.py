@@ -5,9 +5,9 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from corral.runner.projects.git import CommandError, Git
-from corral.runner.projects.pushed_branches import CLONED_REFS, FETCHED_REFS
-from corral.runner.projects.repository import resolve
+from corral.runner.projects.repositories.git import CommandError, Git
+from corral.runner.projects.repositories.pushed_branches import CLONED_REFS, FETCHED_REFS
+from corral.runner.projects.repositories.repository import resolve
 
 _STATUS = (
     "--no-optional-locks",  # a running agent may need the index's lock

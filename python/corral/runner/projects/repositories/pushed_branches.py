@@ -4,7 +4,7 @@ import contextlib
 import os
 from pathlib import Path
 
-from corral.runner.projects.git import CommandError, Git
+from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.storage.directories import write_durably
 
 CLONED_REFS = "refs/corral/cloned"  # what the source had; no commit in there is the agent's work

@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from corral.runner.projects.git_settings import Setting
+from corral.runner.projects.repositories.git_settings import Setting
 
 _RAW_DIFF = ("-r", "--raw", "-z", "--no-abbrev", "--no-renames", "--ignore-submodules=none")
 _RAW_ENTRY = re.compile(r"(?:(\w+)\0)?:(\d+) (\d+) \w+ (\w+) \w\0([^\0]+)\0")

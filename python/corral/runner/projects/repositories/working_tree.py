@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from corral.core import files
-from corral.runner.projects.git import NO_HOOKS, CommandError, Git
-from corral.runner.projects.git_settings import (
+from corral.runner.projects.repositories.git import NO_HOOKS, CommandError, Git
+from corral.runner.projects.repositories.git_settings import (
     LIST_SETTINGS,
     Setting,
     disable_filters,
     format_variables,
     parse_settings,
 )
-from corral.runner.projects.pushed_branches import BRANCH_KEY, CLONED_REFS
-from corral.runner.projects.repository import follow_git_file, resolve
+from corral.runner.projects.repositories.pushed_branches import BRANCH_KEY, CLONED_REFS
+from corral.runner.projects.repositories.repository import follow_git_file, resolve
 from corral.runner.sandbox.confinement import Grant
 
 OUTPUT_MAX_BYTES = 24 * 1024 * 1024

@@ -7,7 +7,7 @@ also covers a hook that the listing did not show, such as one in a submodule's s
 import re
 from collections.abc import Sequence
 
-from corral.runner.projects.git_settings import Setting
+from corral.runner.projects.repositories.git_settings import Setting
 
 _EVENTS = ("reference-transaction", "post-checkout", "post-index-change", "pre-auto-gc")
 _WITHOUT_HOOKS = re.compile(

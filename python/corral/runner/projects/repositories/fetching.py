@@ -18,10 +18,10 @@ from urllib.parse import unquote
 
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
-from corral.runner.projects.git import NO_HOOKS, CommandError, Git
-from corral.runner.projects.git_settings import Setting, format_variables
-from corral.runner.projects.history import History
-from corral.runner.projects.repository import Repository
+from corral.runner.projects.repositories.git import NO_HOOKS, CommandError, Git
+from corral.runner.projects.repositories.git_settings import Setting, format_variables
+from corral.runner.projects.repositories.history import History
+from corral.runner.projects.repositories.repository import Repository
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.sandbox.confinement import OUTSIDE
 
