@@ -21,9 +21,9 @@ from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.network.spec import MeterSpec
 from corral.runner.projects import environment_script, rights
-from corral.runner.projects.clone_paths import locate_clones
+from corral.runner.projects.clones.clone_paths import locate_clones
+from corral.runner.projects.clones.manifests import Manifest, read_manifest
 from corral.runner.projects.lineage import Holding, Lineage
-from corral.runner.projects.manifests import Manifest, read_manifest
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.projects import (
     Location,
@@ -358,7 +358,7 @@ class Workplace:
         return join_paragraphs(*notes)
 
     async def _update_follow_up_clone(self, clone: UsedClone, request: PrepareRequest) -> None:
-        from corral.runner.projects.follow_up_clones import update_clone
+        from corral.runner.projects.clones.follow_up_clones import update_clone
         from corral.runner.projects.merges.watch import is_repeat
 
         if not is_repeat(request):

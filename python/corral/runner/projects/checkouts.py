@@ -21,16 +21,16 @@ from corral.core.files import sync_folder
 from corral.core.text import sanitise_file_name
 from corral.runner import crashpoints
 from corral.runner.network.plan import Egress
-from corral.runner.projects.clone_paths import ClonePaths, parse_project
-from corral.runner.projects.clone_requests import CloneRequest, NoRoomError, SourceError
-from corral.runner.projects.kept_files.store import KeptFiles, Restored
-from corral.runner.projects.lineage import Lineage
-from corral.runner.projects.manifests import (
+from corral.runner.projects.clones.clone_paths import ClonePaths, parse_project
+from corral.runner.projects.clones.clone_requests import CloneRequest, NoRoomError, SourceError
+from corral.runner.projects.clones.manifests import (
     Manifest,
     read_manifest,
     remove_manifest,
     write_manifest,
 )
+from corral.runner.projects.kept_files.store import KeptFiles, Restored
+from corral.runner.projects.lineage import Lineage
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.projects.repositories.pushed_branches import record_pushed_branch
@@ -195,7 +195,7 @@ class Checkouts:
         return True
 
     async def _clone(self, request: CloneRequest, entry: Path) -> str:
-        from corral.runner.projects.cloning import create_clone
+        from corral.runner.projects.clones.cloning import create_clone
 
         partial = self._new_temporary_path()
         description = await create_clone(self.git, request, partial)

@@ -16,7 +16,7 @@ from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
 from corral.runner import crashpoints
 from corral.runner.projects.checkouts import Checkouts
-from corral.runner.projects.clone_requests import CloneRequest
+from corral.runner.projects.clones.clone_requests import CloneRequest
 from corral.runner.projects.environment_script import ScriptFailures
 from corral.runner.projects.lineage import (
     Holding,

@@ -12,7 +12,7 @@ from corral.runner.network.hosts import LOCALHOST, Host, parse_entries
 from corral.runner.network.launch import can_keep_port
 from corral.runner.network.relays import plan_relays
 from corral.runner.network.spec import UNPRIVILEGED_PORT_MIN
-from corral.runner.projects.manifests import read_manifest
+from corral.runner.projects.clones.manifests import read_manifest
 from corral.runner.rehearsal.results import Need, Remedy
 from corral.runner.rehearsal.stage import Stage
 

@@ -17,7 +17,7 @@ from corral.runner.forge.setup.remotes import (
 )
 from corral.runner.network.git_redirects import LOCAL_URL
 from corral.runner.network.hosts import parse_entries, parse_url
-from corral.runner.projects.manifests import read_manifest
+from corral.runner.projects.clones.manifests import read_manifest
 from corral.runner.projects.repositories.git import CommandError
 from corral.runner.protocol.forge_route import find_upstream
 from corral.runner.rehearsal.causes import NAMES_MAX, explain_missing, find_causes, find_ports

@@ -15,7 +15,7 @@ from corral.runner.network.hosts import Host
 from corral.runner.network.refusals import take_refusals
 from corral.runner.projects import environment_script
 from corral.runner.projects.checkouts import Checkouts
-from corral.runner.projects.clone_requests import CloneRequest
+from corral.runner.projects.clones.clone_requests import CloneRequest
 from corral.runner.projects.lineage import name_branch
 from corral.runner.projects.projects import Location
 from corral.runner.projects.repositories.git import CommandError, Git

@@ -33,7 +33,7 @@ from corral.runner.acp.questions.approvals import Permission
 from corral.runner.acp.questions.forms import Form
 from corral.runner.acp.questions.open_questions import Question
 from corral.runner.acp.source import AcpSource
-from corral.runner.projects.clone_requests import NoRoomError
+from corral.runner.projects.clones.clone_requests import NoRoomError
 from corral.runner.protocol.messages import (
     REPLY_OUTCOMES,
     PrepareRequest,

@@ -29,7 +29,7 @@ UNUSED_BY_SERVICES = {
 }
 LOADED_ON_DEMAND = {
     "corral.cowboy.cli.doctor",
-    "corral.runner.projects.cloning",
+    "corral.runner.projects.clones.cloning",
     "corral.runner.projects.merges.watch",
     "corral.runner.runs.transcriber",
     "corral.runner.runs.wake",

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.runner.projects.manifests import read_manifest
+from corral.runner.projects.clones.manifests import read_manifest
 from corral.runner.protocol.messages import Clones, ListClones
 from tests.harness.agents.lab import write
 from tests.unit.runner.turns.test_clones import source as source  # noqa: PLC0414  a fixture

@@ -18,7 +18,7 @@ from corral.runner.network.launch import isolate_command
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.network.spec import SPEC_VARIABLE
 from corral.runner.prerequisites import refuse_exposed_tokens
-from corral.runner.projects.manifests import read_manifest
+from corral.runner.projects.clones.manifests import read_manifest
 from corral.runner.projects.merges import watch
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write

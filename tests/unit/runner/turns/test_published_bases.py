@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from corral.runner.network.plan import ForgePlan
-from corral.runner.projects.manifests import read_manifest
+from corral.runner.projects.clones.manifests import read_manifest
 from corral.runner.protocol.forge_route import Upstream
 from tests.suites import sample_cases
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop

@@ -178,7 +178,7 @@ class KeptFiles:
 
     async def _keep_out_of_commits(self, clone: Path, names: Collection[str]) -> None:
         """Ignore the restored files whose pattern was only on another branch or in `.git`."""
-        from corral.runner.projects.safeguards import append, format_pattern
+        from corral.runner.projects.clones.safeguards import append, format_pattern
 
         listing = await self._git.run_in(clone, *_LIST_VISIBLE)
         visible = {entry.removeprefix("? ") for entry in listing.split("\0")}

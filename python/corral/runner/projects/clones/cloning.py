@@ -8,12 +8,13 @@ from pathlib import Path
 
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
-from corral.runner.projects.bases import Base, Start
-from corral.runner.projects.clone_requests import CloneRequest, SourceError
-from corral.runner.projects.ignored_files import IgnoredFiles
-from corral.runner.projects.manifests import Manifest, write_manifest
-from corral.runner.projects.private_work import PRIVATE_REFS, PrivateWork
-from corral.runner.projects.published_bases import PublishedBase
+from corral.runner.projects.clones.bases import Base, Start
+from corral.runner.projects.clones.clone_requests import CloneRequest, SourceError
+from corral.runner.projects.clones.ignored_files import IgnoredFiles
+from corral.runner.projects.clones.manifests import Manifest, write_manifest
+from corral.runner.projects.clones.private_work import PRIVATE_REFS, PrivateWork
+from corral.runner.projects.clones.published_bases import PublishedBase
+from corral.runner.projects.clones.safeguards import Safeguards, append
 from corral.runner.projects.repositories import git_settings
 from corral.runner.projects.repositories.fetching import FETCH, NO_REFLOG, FetchError, FreshClone
 from corral.runner.projects.repositories.git import CommandError, Git
@@ -30,7 +31,6 @@ from corral.runner.projects.repositories.repository import (
     list_uncommitted,
     read_repository,
 )
-from corral.runner.projects.safeguards import Safeguards, append
 from corral.runner.replies.choices import escape, format_name
 
 NAMES_MAX = 5

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.ids import digest
-from corral.runner.projects.manifests import remove_manifest
+from corral.runner.projects.clones.manifests import remove_manifest
 from corral.runner.protocol.names import CLONES_FOLDER
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.storage.directories import make_private

@@ -8,8 +8,8 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from corral.runner.projects.bases import NOT_CHECKED_OUT, Start, describe_unfetched
-from corral.runner.projects.clone_requests import CloneRequest
+from corral.runner.projects.clones.bases import NOT_CHECKED_OUT, Start, describe_unfetched
+from corral.runner.projects.clones.clone_requests import CloneRequest
 from corral.runner.projects.merges.squashes import has_changes
 from corral.runner.projects.repositories.fetching import (
     FETCH_TIMEOUT_S,
