@@ -23,6 +23,7 @@ from corral.runner.network.spec import MeterSpec
 from corral.runner.projects import environment_script, rights
 from corral.runner.projects.clones.clone_paths import locate_clones
 from corral.runner.projects.clones.manifests import Manifest, read_manifest
+from corral.runner.projects.diffs.tree_search import list_start_files, record_start
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.projects import (
@@ -32,7 +33,6 @@ from corral.runner.projects.projects import (
 )
 from corral.runner.projects.provenance import Activity, Provenance
 from corral.runner.projects.tracked_files import TrackedFiles
-from corral.runner.projects.tree_search import list_start_files, record_start
 from corral.runner.projects.workspace import Workspace
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import PrepareRequest

@@ -10,8 +10,14 @@ from corral.runner.acp.source import AcpSource
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.tools.tool_calls import make_fence
 from corral.runner.acp.workplace import Workplace
-from corral.runner.projects.diff_bases import DiffBase, choose_base
-from corral.runner.projects.patches import Part, Patch
+from corral.runner.projects.diffs.diff_bases import DiffBase, choose_base
+from corral.runner.projects.diffs.patches import Part, Patch
+from corral.runner.projects.diffs.tree_search import (
+    READ_ERRORS,
+    TREES_MAX,
+    find_trees,
+    read_start,
+)
 from corral.runner.projects.repositories.git import CommandError
 from corral.runner.projects.repositories.other_work import describe_other_work, format_names
 from corral.runner.projects.repositories.working_tree import (
@@ -20,12 +26,6 @@ from corral.runner.projects.repositories.working_tree import (
     NoRepositoryError,
     RepositoryError,
     WorkingTree,
-)
-from corral.runner.projects.tree_search import (
-    READ_ERRORS,
-    TREES_MAX,
-    find_trees,
-    read_start,
 )
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
 from corral.runner.replies.choices import make_visible

@@ -8,7 +8,7 @@ import pytest
 
 from corral.core.wire import attachments
 from corral.core.wire.steering import STEER_ID
-from corral.runner.projects import patches
+from corral.runner.projects.diffs import patches
 from corral.runner.runs import diff_run
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write, write_script

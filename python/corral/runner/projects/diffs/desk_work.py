@@ -7,16 +7,16 @@ from pathlib import Path
 from typing import Any
 
 from corral.runner.projects import provenance
-from corral.runner.projects.diff_bases import choose_base
-from corral.runner.projects.repositories.git import Git
-from corral.runner.projects.repositories.working_tree import ABSENT
-from corral.runner.projects.tree_search import (
+from corral.runner.projects.diffs.diff_bases import choose_base
+from corral.runner.projects.diffs.tree_search import (
     READ_ERRORS,
     START_TIMEOUT_S,
     TREES_MAX,
     build_start,
     find_trees,
 )
+from corral.runner.projects.repositories.git import Git
+from corral.runner.projects.repositories.working_tree import ABSENT
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 

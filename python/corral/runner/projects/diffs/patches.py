@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from corral.core.wire.attachments import Attachment, AttachmentError
-from corral.runner.projects.renames import Renames
+from corral.runner.projects.diffs.renames import Renames
 from corral.runner.projects.repositories.repository import resolve
 from corral.runner.projects.repositories.working_tree import ABSENT, Change, WorkingTree
 from corral.runner.projects.workspace import Workspace
