@@ -190,7 +190,7 @@ class Starter:
         if not plans or self._channels is None:
             return {}
         from corral.runner.acp.source import AcpSource
-        from corral.runner.projects.provenance import Activity
+        from corral.runner.projects.attachments.provenance import Activity
 
         activity = Activity()  # sources can share a directory
         return {

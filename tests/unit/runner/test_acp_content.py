@@ -19,7 +19,7 @@ from corral.runner.acp.output.passages import HEADING
 from corral.runner.acp.output.transcript import CUT_OFF, Transcript
 from corral.runner.acp.questions import approvals
 from corral.runner.acp.tools.tool_calls import SHOWN_MAX_CHARS
-from corral.runner.projects.workspace import Workspace
+from corral.runner.projects.attachments.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
 from corral.runner.replies.choices import Choice
 from corral.runner.replies.redaction import Secrets

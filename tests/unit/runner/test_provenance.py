@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.runner.projects.provenance import Activity, Provenance
+from corral.runner.projects.attachments.provenance import Activity, Provenance
 from corral.runner.storage.directories import Channel
 
 

@@ -15,9 +15,9 @@ from corral.runner.acp.roster import Roster
 from corral.runner.acp.start_queue import StartQueue
 from corral.runner.acp.work.work_log import WorkStore
 from corral.runner.acp.workplace import Workplace
+from corral.runner.projects.attachments.provenance import Activity
 from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.projects import Projects
-from corral.runner.projects.provenance import Activity
 from corral.runner.protocol.messages import (
     Clone,
     PrepareRequest,

@@ -21,6 +21,9 @@ from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.network.spec import MeterSpec
 from corral.runner.projects import environment_script, rights
+from corral.runner.projects.attachments.provenance import Activity, Provenance
+from corral.runner.projects.attachments.tracked_files import TrackedFiles
+from corral.runner.projects.attachments.workspace import Workspace
 from corral.runner.projects.clones.clone_paths import locate_clones
 from corral.runner.projects.clones.manifests import Manifest, read_manifest
 from corral.runner.projects.diffs.tree_search import list_start_files, record_start
@@ -31,9 +34,6 @@ from corral.runner.projects.projects import (
     Projects,
     is_choice,
 )
-from corral.runner.projects.provenance import Activity, Provenance
-from corral.runner.projects.tracked_files import TrackedFiles
-from corral.runner.projects.workspace import Workspace
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan

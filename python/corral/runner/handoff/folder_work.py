@@ -9,8 +9,8 @@ from typing import Any, Final
 from corral.runner.acp.workplace import Workplace
 from corral.runner.handoff.desk import Desk
 from corral.runner.handoff.switches import Offer
+from corral.runner.projects.attachments.provenance import read_tick_ns
 from corral.runner.projects.diffs import desk_work
-from corral.runner.projects.provenance import read_tick_ns
 from corral.runner.storage import records
 from corral.runner.vendors.session_files import read_entries
 

@@ -17,7 +17,7 @@ class Record[Fields](str):
 
 
 class Files(TypedDict, total=False):
-    """Which files are the conversation's own; see `projects.provenance`."""
+    """Which files are the conversation's own; see `projects.attachments.provenance`."""
 
     versions: dict[str, int]
     periods: list[list[int]]

@@ -12,7 +12,7 @@ from corral.core.wire import attachments
 from corral.core.wire.attachments import Attachment
 from corral.local.servers.wait import until_true
 from corral.runner.acp.output.transcript import Transcript
-from corral.runner.projects.workspace import Workspace
+from corral.runner.projects.attachments.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
 from tests.unit.runner.runner_host import WAIT_S, shell
 from tests.unit.runner.turns.test_asides import CLAUDE, report

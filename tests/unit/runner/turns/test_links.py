@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.runner.projects.links import format_links, local_path
+from corral.runner.projects.attachments.links import format_links, local_path
 
 ROOTS = [Path("/srv/My Shop")]
 LINK = "[cart.py](</srv/My Shop/src/cart.py:2>)"

@@ -3,7 +3,7 @@
 from corral.core.wire import attachments
 from corral.core.wire.attachments import Attachment, AttachmentError
 from corral.runner.acp.tools.command_folders import CommandFolders
-from corral.runner.projects.workspace import Workspace
+from corral.runner.projects.attachments.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
 from corral.runner.replies.choices import escape
 from corral.runner.replies.redaction import WITHHELD, Secrets

@@ -20,8 +20,13 @@ from corral.runner.acp.output.passages import quote_remarks
 from corral.runner.acp.output.reply_files import ReplyFiles
 from corral.runner.acp.output.text_buffer import TextBuffer
 from corral.runner.acp.tools.tool_calls import FIRST_TITLE, find_description, list_paths
-from corral.runner.projects.links import list_file_links, local_path, make_readable, replace_links
-from corral.runner.projects.workspace import Workspace
+from corral.runner.projects.attachments.links import (
+    list_file_links,
+    local_path,
+    make_readable,
+    replace_links,
+)
+from corral.runner.projects.attachments.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
 from corral.runner.replies.choices import escape
 from corral.runner.replies.markdown import MARKDOWN_MAX_BYTES, close_fence

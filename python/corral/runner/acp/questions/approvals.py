@@ -13,7 +13,7 @@ from corral.core.text import join_paragraphs
 from corral.core.wire.attachments import Attachment
 from corral.core.wire.decisions import ALWAYS, EVERY_TIME, NO, YES, split_answer
 from corral.runner.acp.tools import tool_calls
-from corral.runner.projects.links import make_readable
+from corral.runner.projects.attachments.links import make_readable
 from corral.runner.replies.choices import Choice, escape, find_choice, format_choices
 from corral.runner.replies.choices import make_visible as make_visible  # noqa: PLC0414  re-exported
 from corral.runner.replies.markdown import close_fence, format_duration, shorten

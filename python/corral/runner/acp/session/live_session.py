@@ -24,7 +24,7 @@ from corral.runner.acp.session.slash_commands import SlashCommands
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.tools.schedule_tool import SERVER_NAME, ScheduleTool
 from corral.runner.acp.workplace import Workplace
-from corral.runner.projects import workspace
+from corral.runner.projects.attachments import workspace
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.outcome import AgentError
 from corral.runner.spending import task_totals, usage

@@ -6,7 +6,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from corral.runner.projects import provenance
+from corral.runner.projects.attachments import provenance
 from corral.runner.projects.diffs.diff_bases import choose_base
 from corral.runner.projects.diffs.tree_search import (
     READ_ERRORS,

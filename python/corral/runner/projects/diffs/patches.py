@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from corral.core.wire.attachments import Attachment, AttachmentError
+from corral.runner.projects.attachments.workspace import Workspace
 from corral.runner.projects.diffs.renames import Renames
 from corral.runner.projects.repositories.repository import resolve
 from corral.runner.projects.repositories.working_tree import ABSENT, Change, WorkingTree
-from corral.runner.projects.workspace import Workspace
 from corral.runner.replies.diffs import compare_lines
 from corral.runner.replies.redaction import WITHHELD, Secrets
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from corral.runner.projects.tracked_files import TrackedFiles
+from corral.runner.projects.attachments.tracked_files import TrackedFiles
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from corral.core.wire.attachments import Attachment, AttachmentError
-from corral.runner.projects.provenance import Provenance
+from corral.runner.projects.attachments.provenance import Provenance
 from corral.runner.sandbox.layout import is_within
 
 INSTRUCTIONS = (

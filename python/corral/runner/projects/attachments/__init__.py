@@ -1,0 +1,1 @@
+"""The files that a reply may attach."""
