@@ -42,7 +42,8 @@ _NAMES = {module: program for program, module in PROGRAMS.items()}
 # Includes the modules that the commands import lazily.
 ALL_MODULES = (
     *COWBOY_MODULES, *PROGRAMS.values(), "asyncpg", "aiosqlite", "redis.asyncio",
-    "corral.bridge.service", "corral.bridge.ledger.operators.admin", "corral.cowboy.explain.collect",
+    "corral.bridge.service", "corral.bridge.ledger.operators.admin",
+    "corral.cowboy.explain.collect",
     "corral.cowboy.cli.explain_output", "corral.gateway.daemon", "corral.gateway.task_queries",
     "corral.overview.chain", "corral.overview.tracing", "corral.tamq.client",
 )  # fmt: skip

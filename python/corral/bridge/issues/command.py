@@ -1,6 +1,7 @@
 """`!issue`: ask the agent's runner about the issues, and accept a task for each that can have one.
 
-It runs when its room notice is due, and again after a kill. `ledger.issue_tasks.issue_commands` stores it.
+It runs when its room notice is due, and again after a kill.
+`ledger.issue_tasks.issue_commands` stores it.
 """
 
 import asyncio

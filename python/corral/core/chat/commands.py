@@ -1,7 +1,7 @@
 """The table of chat commands. `!help`, the manual's table and the parser are made from it.
 
-A new command is one row here, and one handler: in `bridge.intake.notices.command_replies` if the bridge
-answers it, or in `runner.acp.session.command_handlers` if an ACP runner does.
+A new command is one row here, and one handler: in `bridge.intake.notices.command_replies` if the
+bridge answers it, or in `runner.acp.session.command_handlers` if an ACP runner does.
 """
 
 from dataclasses import dataclass

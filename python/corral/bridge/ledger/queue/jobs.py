@@ -121,9 +121,7 @@ class Job:
     pull_notice: str | None = None
     rings: bool = False
     audience: Sequence[str] = ()
-    issue: str | None = (
-        None  # the task in whose conversation it runs; see `ledger.issue_tasks.issues`
-    )
+    issue: str | None = None  # the task in whose conversation it runs; see `ledger.issue_tasks`
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> Job:

@@ -1,4 +1,4 @@
-"""End a job whose task was cancelled for a used-up budget. `ledger.spending.costs` asks for that."""
+"""End a job whose task was cancelled for a used-up budget, as `ledger.spending.costs` asks."""
 
 import asyncio
 from collections.abc import Sequence
