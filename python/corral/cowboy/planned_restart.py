@@ -12,7 +12,7 @@ from typing import Final
 
 from corral.core.clock import mono_s
 from corral.core.control_socket import ask
-from corral.core.errors import CorralError, UnavailableError, UsageError
+from corral.core.errors import CorralError
 from corral.core.system.procfs import read_stat
 
 WAIT_MAX_S: Final = 300
@@ -51,12 +51,7 @@ class _Daemon:
     def _renew(self, lease_s: float) -> int:
         """Renew the drain lease, and return the number of running turns."""
         request = {"op": "drain", "lease_s": lease_s, "caller": self.caller}
-        try:
-            return int(ask(self.socket, request, REQUEST_TIMEOUT_S)["running"])
-        except CorralError as error:
-            if error.code == UsageError.code:  # it does not know the request
-                raise UnavailableError("it runs an earlier release") from None
-            raise
+        return int(ask(self.socket, request, REQUEST_TIMEOUT_S)["running"])
 
 
 def drain_agents(

@@ -181,13 +181,13 @@ def test_a_bridge_retries_the_failures_of_the_other_releases_runner(release, old
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.9"], indirect=True)
+@pytest.mark.parametrize("release", ["0.10"], indirect=True)
 def test_a_request_for_an_outdated_gateway_runs_after_its_upgrade(release):
     async def ask(bridge, agents):
         async with bridge.room() as (person, _):
             chat = await AgentRoom.open(person, "remote")
             await chat.say("hello")
-            await chat.sees("needs Corral 0.10 or newer")
+            await chat.sees("needs Corral 0.11 or newer")
             assert "upgrade Corral on the agent's machine" in bridge.run("doctor", status=1).stdout
 
             agents.process.terminate()

@@ -6,7 +6,6 @@ import sys
 
 import pytest
 
-from corral.core.control_socket import ControlServer
 from corral.cowboy import planned_restart
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.contract.agents import AgentChannel, house_with, scripted
@@ -120,11 +119,3 @@ async def test_the_wait_ends_and_names_what_it_gives_up(house, monkeypatch):
         f"cannot wait for stale: no daemon listens at {sockets['stale']}",
         f"the restart interrupts 1 of {AGENT}'s turns",
     ]
-
-
-async def test_an_older_daemon_is_named(house, monkeypatch):
-    monkeypatch.setattr(planned_restart, "UNREACHABLE_MAX_S", 0)
-    sockets, lines = {AGENT: house.base / "old.sock"}, []
-    async with ControlServer(sockets[AGENT], {}):
-        await asyncio.to_thread(planned_restart.drain_agents, sockets, lines.append)
-    assert lines == [f"cannot wait for {AGENT}: it runs an earlier release"]

@@ -243,10 +243,9 @@ EVENT = protocol.encode_event(RunState("t", 1, RunPhase.UNKNOWN, None))
         b"noise\n",
         EVENT,
         protocol.encode_event(Welcome(2, "a-runner", "a-boot")),
-        protocol.encode_event(Welcome(1, "an-older-runner", "a-boot", reads_settings=False)),
         protocol.encode_event(protocol.Rejected("not you")),
     ],
-    ids=["noise", "event", "protocol", "older", "rejected"],
+    ids=["noise", "event", "protocol", "rejected"],
 )
 async def test_an_invalid_hello_response_causes_a_reconnect(tmp_path: Path, answer: bytes) -> None:
     path = tmp_path / "peer.sock"

@@ -6,10 +6,8 @@ import json
 import pytest
 
 from corral.core.diagnosis.listing import OVERDUE_MS, Query
-from corral.core.errors import UnavailableError
-from corral.tamq.cli import doctor, status
+from corral.tamq.cli import status
 from corral.tamq.cli.connect import Target
-from corral.tamq.protocol import frames
 from corral.tamq.terminal.base import Readiness, Ready
 
 
@@ -25,17 +23,6 @@ async def waiting(service):
 async def test_status_counts_past_one_page(service, waiting):
     counts = await asyncio.to_thread(status.count_messages, Target(service.path, None))
     assert counts == {"pending": len(waiting), "awaiting_ack": 0, "failed": 0}
-
-
-async def test_an_older_daemon_is_named_and_keeps_its_messages(service, waiting, monkeypatch):
-    target = Target(service.path, None)
-    with monkeypatch.context() as older:
-        older.setattr(frames, "CAPABILITIES", tuple(frames.REQUIRED_CAPABILITIES))
-        with pytest.raises(UnavailableError, match="earlier release"):
-            await asyncio.to_thread(status.count_messages, target)
-        findings = await asyncio.to_thread(doctor.run, target)
-    assert findings[-1]["text"] == "TAMQ runs an earlier release (restart it)"
-    assert (await asyncio.to_thread(status.count_messages, target))["pending"] == len(waiting)
 
 
 async def test_messages_are_listed_by_their_ids_and_become_stuck(service, waiting):

@@ -32,7 +32,7 @@ HEADER_NAME: Final = r"^[A-Za-z0-9_-]{1,100}$"
 _VERSION: Final = re.compile(r"v?(\d{1,3})(?:\.(\d{1,3}))?(?:\.\d{1,6})?\Z")
 # Any agent has a `version`. In a card with these extensions, it is a release of Corral's gateway.
 _GATEWAY_URIS: Final = frozenset({a2a.IDEMPOTENT_URI, a2a.LATE_OUTPUT_URI})
-_OUTDATED_RELEASES: Final = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")
+_OUTDATED_RELEASES: Final = tuple(f"0.{minor}.0" for minor in range(3, 11))
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class AgentCard:
     missing_commands: tuple[str, ...] = ()
     follows_pulls: bool = False
     issue_processes: int = 0
-    is_outdated_gateway: bool = False  # Corral's own, of a release before 0.10
+    is_outdated_gateway: bool = False  # Corral's own, of a release before 0.11
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""

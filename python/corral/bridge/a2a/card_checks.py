@@ -85,7 +85,7 @@ def check_card(target: Target, card: AgentCard) -> Iterator[findings.Finding]:
         hint = "set the agent's endpoint to that URL if it is trusted with the bearer token"
         yield _error("card_other_server", text, hint)
     if card.is_outdated_gateway:
-        text = "the agent's gateway runs a release before 0.10, and gets no new requests"
+        text = "the agent's gateway runs a release before 0.11, and gets no new requests"
         yield _error("gateway_outdated", text, "upgrade Corral on the agent's machine")
     for uri in card.required:
         text = f"the agent requires the extension {uri}"

@@ -7,8 +7,6 @@ from corral.core.text import fit_code_span, join_paragraphs
 from corral.core.wire.issues import Entry, IssueState
 
 _NOTHING: Final = "No issue was taken"
-# Stored with the command, so that a release without `!issue` posts it after a rollback.
-NOT_RUN: Final = f"{_NOTHING}, because this version of Corral has no `!issue`."
 STOPPED: Final = f"{_NOTHING}, because you stopped this command."
 DROPPED: Final = "Stopped your `!issue` before it took any issue."
 NO_ACCESS: Final = f"{_NOTHING}, because you may no longer use this agent here."

@@ -274,7 +274,7 @@ def _resolve_issue(facts: Facts, request: Mention) -> RoomNotice:
     if request.attachments:
         return typos.make_hint(facts, request.ghost, issue_replies.HAS_FILES)
     notice = RoomNotice.in_reply(NoticeKind.ISSUE, request)
-    return replace(notice, command=request, body=issue_replies.NOT_RUN)
+    return replace(notice, command=request)
 
 
 async def _resolve_retry(

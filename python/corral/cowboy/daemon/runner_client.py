@@ -113,8 +113,7 @@ class RunnerClient:
         response = connection.clones.setdefault(sizes, asyncio.Future())
         await asyncio.wait([response], timeout=CLONES_TIMEOUT_S)
         if response.cancelled() or not response.done():
-            hint = "try again; restart it if it runs an older release"
-            raise UnavailableError("the runner did not respond", hint=hint)
+            raise UnavailableError("the runner did not respond", hint="try again")
         return response.result()
 
     def _send(self, request: Request) -> bool:
@@ -209,11 +208,9 @@ class _Connection(asyncio.Protocol):
 
     def _handle_event(self, event: domain.Event) -> None:
         match event:
-            case Welcome(protocol, runner, _, reads_settings):
+            case Welcome(protocol, runner):
                 if protocol != domain.PROTOCOL_VERSION:
                     raise FrameError(f"the runner speaks protocol {protocol}")
-                if not reads_settings:  # it would ignore a request's `!mode`, so turns wait
-                    raise FrameError("the runner runs an earlier release; restart it")
                 if self.runner_id is not None:
                     raise FrameError("a second hello response")
                 self.runner_id = runner

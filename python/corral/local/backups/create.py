@@ -111,7 +111,7 @@ def _resolve_paths(config: read.ConfigFile, directory: Path) -> Tables:
     for key in tables.keys() & description.SERVICE_TABLES:
         tables[key] = locate_files(tables[key], folder)
     local = description.read_local_agents(config.tables, folder, directory)
-    # Release 0.3, which may still be running, wrote no file.
+    # A deployment that release 0.3 started last has no file.
     if not tables and (saved := last_start.import_agent(directory, print_finding)):
         tables["agents"] = {"scout": {}}
         local = {"scout": saved}

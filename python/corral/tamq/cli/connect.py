@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 import click
 
 from corral.core.cli import json_option
-from corral.core.errors import UnavailableError, UsageError
+from corral.core.errors import UsageError
 from corral.tamq import host_config
 from corral.tamq.client import TIMEOUT_S, Client, default_socket
 
@@ -44,11 +44,6 @@ class Target:
         """Send a request and return the response's fields. Raises `TamqError`."""
         path = self.become_owner()
         return Client(path, timeout_s).request(fields)
-
-    def require(self, capability: str) -> None:
-        """Raise `UnavailableError` if the running TAMQ is too old to have this capability."""
-        if capability not in self.ask({"op": "ping"})["capabilities"]:
-            raise UnavailableError("TAMQ runs an earlier release", hint="restart it")
 
     def endpoints(self, repo: str | None = None) -> list[dict[str, Any]]:
         """Return all live sessions, or those that serve `repo`."""

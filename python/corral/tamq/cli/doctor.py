@@ -105,7 +105,6 @@ def _check_socket(place: Target) -> str:
 def _check_service(place: Target) -> str:
     pong = place.ask({"op": "ping"})
     frames.check_peer(pong)
-    place.require(frames.REPORTS)  # the other checks need a TAMQ that is at least this new
     return f"TAMQ {pong['instance']} speaks protocol {pong['protocol']}"
 
 

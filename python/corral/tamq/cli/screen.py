@@ -12,9 +12,7 @@ from corral.tamq.cli.connect import Target, client_command
 from corral.tamq.client import Client
 from corral.tamq.errors import (
     AmbiguousEndpointError,
-    InvalidRequestError,
     NotFoundError,
-    UnavailableTamqError,
 )
 
 _MEANINGS: Final = {
@@ -75,12 +73,7 @@ def _read_screen(session: dict[str, Any]) -> dict[str, Any]:
     if isinstance(where, TmuxAddress):
         profile = Sessions(load(TamqSettings).profiles).profile(session["profile"])
         return asyncio.run(Injector(TmuxPort(where), profile).explain())
-    try:
-        return Client(Path(where.socket)).request({"op": "explain"})
-    except InvalidRequestError:
-        raise UnavailableTamqError(
-            "the session runs under an older 'tamq run'", hint="restart the session"
-        ) from None
+    return Client(Path(where.socket)).request({"op": "explain"})
 
 
 def _format_reading(reading: dict[str, Any]) -> list[str]:

@@ -8,7 +8,6 @@ import click
 from corral.core.cli import Output
 from corral.core.text import printable
 from corral.tamq.cli.connect import Target, client_command
-from corral.tamq.protocol import frames
 
 if TYPE_CHECKING:
     from corral.core.diagnosis.listing import Query
@@ -38,12 +37,10 @@ def status(context: click.Context, output: Output) -> None:
 
 
 def count_messages(target: Target) -> dict[str, int]:
-    target.require(frames.REPORTS)
     return dict(target.ask({"op": "counts"})["counts"])
 
 
 def list_requests(query: Query) -> dict[str, Any]:
     target = Target.of(click.get_current_context())
-    target.require(frames.REPORTS)
     response = target.ask({"op": "requests", "query": asdict(query)})
     return {"ledgers": {"tamq": response["found"]}}

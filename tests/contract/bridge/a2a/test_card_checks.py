@@ -63,9 +63,15 @@ async def test_faults(tmp_path, options, code):
 @pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("version", "is_gateway", "is_outdated"),
-    [("0.9.0", True, True), ("0.10.0", True, False), ("0.9.0", False, False), ([], True, False)],
+    [
+        ("0.3.0", True, True),
+        ("0.10.0", True, True),
+        ("0.11.0", True, False),
+        ("0.9.0", False, False),
+        ([], True, False),
+    ],
 )
-def test_only_corrals_gateway_before_0_10_is_outdated(version, is_gateway, is_outdated):
+def test_only_corrals_gateway_before_0_11_is_outdated(version, is_gateway, is_outdated):
     served = build_card(AGENT, "/", retention_s=60) | {"version": version}
     if not is_gateway:
         del served["capabilities"]["extensions"][1:]  # any agent may be idempotent

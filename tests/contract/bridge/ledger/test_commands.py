@@ -208,7 +208,7 @@ async def test_an_outdated_gateway_finishes_its_task_and_gets_the_next_after_its
     chat.agent.finish()
     assert await chat.outcome(running) == "answered"
     assert await chat.outcome(request) == "run_failed"
-    notice = await chat.wait_for_post("needs Corral 0.10 or newer", DIRECT)
+    notice = await chat.wait_for_post("needs Corral 0.11 or newer", DIRECT)
     assert "!retry" in notice["content"]["body"]
     assert chat.prompts == [WORK]
     chat.agent.card_answer = make_card()

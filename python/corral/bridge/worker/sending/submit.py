@@ -43,7 +43,7 @@ CANCEL_TIMEOUT_S: Final = 5.0  # of the search for a cancelled call's task
 CAUSE_MAX_CHARS: Final = 300
 RECOVERED: Final = "recovered"  # the code of a call that an earlier worker has left open
 DECLINED: Final = "The agent declined this request."
-GATEWAY_OUTDATED: Final = "Nothing was run: the agent's machine needs Corral 0.10 or newer."
+GATEWAY_OUTDATED: Final = "Nothing was run: the agent's machine needs Corral 0.11 or newer."
 _CONTEXT_REFUSALS: Final = frozenset(
     {INVALID_PARAMS_CODE, "a2a_rpc_invalid_request", "a2a_rpc_unsupported_operation"}
 )
