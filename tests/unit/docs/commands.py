@@ -77,7 +77,7 @@ def render_parser(parser, described):
     parts = [f"### `{parser.prog}`\n", join_lines(parser.description.partition("\n\n")[0]) + "\n"]
     ungrouped = [*parser._positionals._group_actions, *parser._optionals._group_actions]
     for group in parser._action_groups:
-        if group is parser._positionals:
+        if group is parser._positionals or (group is parser._optionals and not ungrouped):
             continue
         if len(parser._action_groups) > 2:
             title = group.title[0].upper() + group.title[1:]

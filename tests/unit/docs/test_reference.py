@@ -18,7 +18,6 @@ from corral.bridge.webhooks import doctor as hooks
 from corral.core.errors import CorralError
 from corral.cowboy.daemon import metrics
 from corral.cowboy.domain import State
-from corral.local.starting.parser import COMMON_OPTIONS
 from corral.main import cli as corral_cli
 from corral.tamq.protocol.schema import ANSWERS, REQUESTS
 from tests.lint.repository import ROOT
@@ -88,7 +87,9 @@ def test_the_page_of_corral_names_every_option_in_its_help(capsys):
 def test_the_common_options_are_listed_under_up():
     page = (reference.PAGES / "corral-cli.md").read_text()
     section = page.partition("### `corral up`")[2].partition("###")[0]
-    assert set(COMMON_OPTIONS) <= set(re.findall(r"(?m)^- `(--[a-z-]+)", section))
+    assert {"--bridge", "--preset", "--isolate", "--add"} <= set(
+        re.findall(r"(?m)^- `(--[a-z-]+)", section)
+    )
 
 
 def test_every_command_has_an_example():

@@ -13,12 +13,11 @@ from corral.local.config import accounts, description, last_start, sandboxes, to
 from corral.local.config.declarations import AGENT_SETTINGS
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.edits import Patch
-from corral.local.config.patch import Patched, apply_patch
+from corral.local.config.patch import Patched
 from corral.local.config.paths import resolve_all
 from corral.local.config.read import ConfigFile, naming_file
 from corral.local.config.saved_lists import SENDERS
 from corral.local.config.toml_text import Tables
-from corral.local.stack import unit_file
 from corral.runner.sandbox.programs import passes_through
 
 
@@ -79,19 +78,17 @@ class Configuration(Patched):
         return is_default and not os.path.lexists(locate_mark(folder))
 
 
-def configure(patch: Patch) -> Configuration:
-    """Patch the tables, validate them and plan the sandboxes. Raises `CorralError`."""
+def configure(patch: Patch, patched: Patched) -> Configuration:
+    """Validate the patched tables and plan the sandboxes. Raises `CorralError`."""
     file = patch.file
-    patched = apply_patch(patch)
-    if patched.kept_variables:
-        unit_file.recall_variables(patch.directory, patched.kept_variables)
     last_start.check_folder(patch.directory, patched.tables)
     # An error names the file only if a person wrote it and no flag has changed its tables.
     is_as_written = not file.generated and patched.stored == patched.tables
     with naming_file(file.path) if is_as_written else nullcontext():
         described = description.describe(patched.tables, patch.folder, patch.directory)
     if file.generated and described.demo and not described.accounts:
-        patched.stored["demo"] = patched.tables["demo"] = True
+        demo = {"demo": True}
+        patched = replace(patched, tables=patched.tables | demo, stored=patched.stored | demo)
     if patched.named_agent:
         described = replace(described, default_agent=patched.named_agent)
     described = sandboxes.add_plans(described, patch.directory, file.path, patch.report)

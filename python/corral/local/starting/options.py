@@ -12,6 +12,7 @@ from corral.local.config.configuration import Configuration, configure
 from corral.local.config.description import is_agents_only, needs_bridge
 from corral.local.config.edited import check_edited
 from corral.local.config.edits import Edit, Patch, Target
+from corral.local.config.patch import apply_patch
 from corral.local.config.read import ConfigFile, read_flag_lists
 from corral.local.config.toml_text import Tables
 from corral.local.locating.lookup import Purpose, find_deployment, find_service
@@ -65,7 +66,10 @@ def parse(
     _check_folder_name(given, file, directory)
 
     patch = _build_patch(line.read_edits(), given, file, directory, purpose)
-    configuration = configure(patch)
+    patched = apply_patch(patch)
+    if patched.kept_variables:  # the checks and the agents read them from the environment
+        unit_file.recall_variables(directory, patched.kept_variables)
+    configuration = configure(patch, patched)
     named = line.find_named_agent()
     consents = _list_consents(given, configuration.description.accounts, named)
     _check_conflicts(line, configuration)

@@ -23,21 +23,6 @@ from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from corral.local.stack.own_agent import find_url_problem
 
 PROCESSES = (REDIS, RUNNER, DAEMON)
-COMMON_OPTIONS = (
-    "--bridge",
-    "--account",
-    "--allow",
-    "--preset",
-    "--env",
-    "--model-url",
-    "--model",
-    "--isolate",
-    "--sandbox-tools",
-    "--project",
-    "--unattended",
-    "--save",
-    "--add",
-)
 NOW_HELP = "interrupt running turns, instead of waiting up to five minutes for them"
 DESCRIPTION = """\
 Run a local deployment {when}.
@@ -73,8 +58,13 @@ def build_parser(command_name: str) -> argparse.ArgumentParser:
         description=DESCRIPTION.format(when=when),
         formatter_class=_ExampleFormatter,
         allow_abbrev=False,
+        add_help=False,  # its group would come before the common options
     )
-    add = parser.add_argument
+    settings = (*AGENT_SETTINGS.values(), *PROJECT_SETTINGS.values())
+    remaining = {setting.flag.name: setting for setting in settings}
+    _add_common_options(parser, remaining)
+    add = parser.add_argument_group("options").add_argument
+    add("-h", "--help", action="help", help="show this help message and exit")
     add(
         "--dir",
         dest="named_dir",
@@ -84,14 +74,12 @@ def build_parser(command_name: str) -> argparse.ArgumentParser:
     )
     add("--print-dir", action="store_true", help="print that directory and exit")
     add("--config", type=Path, metavar="FILE", help="use this corral.toml, now and from now on")
-    add("--save", action="store_true", help="write these options to the deployment's corral.toml")
-    add("--add", action="store_true", help="let list flags such as --allow add, and not replace")
     add("--check", action="store_true", help="validate and print the configuration, and exit")
     add("--service", action="store_true", help="print no secrets or replies")
     parser.set_defaults(now=False)
     if command_name == "service install":
         add("--now", action="store_true", help=NOW_HELP)
-    _add_agent_options(parser)
+    _add_agent_options(parser, remaining)
     _add_matrix_options(parser)
     _add_account_options(parser)
     _add_gateway_options(parser)
@@ -99,31 +87,55 @@ def build_parser(command_name: str) -> argparse.ArgumentParser:
     add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
     add("--agent", default=AGENT_NAME, help="a built-in agent (default: %(default)s)")
     add("--server", choices=["redis", "valkey"], help="default: the first one found")
-    _lead_with_common_options(parser)
     return parser
 
 
-def _lead_with_common_options(parser: argparse.ArgumentParser) -> None:
-    """Move these options to a first group, for which argparse has no public way."""
-    groups = parser._action_groups
-    first = parser.add_argument_group("to get started")
-    groups.insert(0, groups.pop())
-    for flag in COMMON_OPTIONS:
-        action = parser._option_string_actions[flag]
-        for group in groups:
-            if action in group._group_actions:
-                group._group_actions.remove(action)
-        first._group_actions.append(action)
+def _add_common_options(parser: argparse.ArgumentParser, remaining: dict[str, Setting]) -> None:
+    add = parser.add_argument_group("to get started").add_argument
+    add("--bridge", action="store_true", help="run a local Matrix server, with its bridge")
+    add(
+        "--account",
+        type=_parse_user_id,
+        metavar="USER",
+        help="the agent's Matrix account, not your own",
+    )
+    add(
+        "--allow",
+        action="append",
+        type=_parse_user_id,
+        metavar="USER",
+        help="who may use the agent, such as @me:example.org; repeatable",
+    )
+    add("--preset", choices=sorted(presets.load()), help="run this coding agent")
+    _add_setting(add, remaining.pop("--env"))
+    add("--model-url", type=_parse_url, metavar="URL", help="chat with an OpenAI-compatible server")
+    add("--model", metavar="NAME", help="the model for --model-url")
+    _add_setting(add, remaining.pop("--isolate"))
+    add(
+        "--sandbox-tools", action="store_true", help="let it run the tools on your PATH; lists them"
+    )
+    add(
+        "--project",
+        action="append",
+        default=[],
+        metavar="NAME=PATH",
+        help="offer this for `!project`; each conversation clones a git repository; repeatable",
+    )
+    add(
+        "--unattended",
+        action="store_true",
+        help="for a night's work: --isolate, --auto-continue, a reviewed mode and 8-hour turns",
+    )
+    add("--save", action="store_true", help="write these options to the deployment's corral.toml")
+    add("--add", action="store_true", help="let list flags such as --allow add, and not replace")
 
 
-def _add_agent_options(parser: argparse.ArgumentParser) -> None:
+def _add_agent_options(parser: argparse.ArgumentParser, remaining: dict[str, Setting]) -> None:
     add = parser.add_argument_group(
         "your own agent",
         "COMMAND gets each message on standard input and prints the reply. It runs in the current "
         "directory with your HOME and PATH. The next start in the same --dir uses the same agent.",
     ).add_argument
-    settings = (*AGENT_SETTINGS.values(), *PROJECT_SETTINGS.values())
-    remaining = {setting.flag.name: setting for setting in settings}
 
     def place(*flags: str) -> None:
         """Give declared flags this place in the help. Those that get none come last."""
@@ -131,29 +143,20 @@ def _add_agent_options(parser: argparse.ArgumentParser) -> None:
             _add_setting(add, remaining.pop(flag))
 
     add("--acp", action="store_true", help="COMMAND speaks the Agent Client Protocol")
-    add("--preset", choices=sorted(presets.load()), help="run this coding agent")
     place("--permissions", "--mode", "--auto-continue")
-    add(
-        "--unattended",
-        action="store_true",
-        help="for a night's work: --isolate, --auto-continue, a reviewed mode and 8-hour turns",
-    )
     place("--task-cost-max", "--allow-always", "--allow-mode")
-    for flag, text in (
-        ("--project", "offer this for `!project`; each conversation clones a git repository"),
-        ("--shared-project", "like --project, but all conversations work in PATH"),
-    ):
-        add(flag, action="append", default=[], metavar="NAME=PATH", help=f"{text}; repeatable")
+    add(
+        "--shared-project",
+        action="append",
+        default=[],
+        metavar="NAME=PATH",
+        help="like --project, but all conversations work in PATH; repeatable",
+    )
     place(*(setting.flag.name for setting in PROJECT_SETTINGS.values()))
     place("--default-project", "--shared-memory")
     add("--mcp-config", type=Path, metavar="FILE", help="MCP servers, as in an .mcp.json")
     place("--background-timeout", "--late-output")
-    add("--model-url", type=_parse_url, metavar="URL", help="chat with an OpenAI-compatible server")
-    add("--model", metavar="NAME", help="the model for --model-url")
     add("--system", metavar="TEXT", help="the system prompt for --model-url; '' removes it")
-    add(
-        "--sandbox-tools", action="store_true", help="let it run the tools on your PATH; lists them"
-    )
     place("--transcriber", "--env-file", "--sandbox", "--allow-host", "--sandbox-instructions")
     place(*remaining)
 
@@ -182,7 +185,6 @@ def _add_setting(add: Callable[..., object], setting: Setting) -> None:
 def _add_matrix_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument_group("with Matrix").add_argument
     add_list = partial(add, action="append", default=[])
-    add("--bridge", action="store_true", help="run a local Matrix server, with its bridge")
     add("--a2a", type=_parse_url, metavar="URL", help="bridge to this A2A server")
     add("--a2a-token-file", type=Path, metavar="FILE", help="the bearer token for --a2a")
     add_list(
@@ -217,21 +219,8 @@ def _add_account_options(parser: argparse.ArgumentParser) -> None:
     )
     add = group.add_argument
     add_secret = group.add_mutually_exclusive_group().add_argument
-    add(
-        "--account",
-        type=_parse_user_id,
-        metavar="USER",
-        help="the agent's Matrix account, not your own",
-    )
     add_secret("--password-file", type=Path, metavar="FILE", help="the account's password")
     add_secret("--token-file", type=Path, metavar="FILE", help="an access token instead")
-    add(
-        "--allow",
-        action="append",
-        type=_parse_user_id,
-        metavar="USER",
-        help="who may use the agent, such as @me:example.org; repeatable",
-    )
     add("--take-over", action="store_true", help="take the accounts from another deployment, once")
     add("--homeserver", type=_parse_url, metavar="URL", help="default: from .well-known")
     add(

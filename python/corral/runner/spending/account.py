@@ -126,8 +126,17 @@ class Account:
             return Gate(self.name, refusal=CAP_REFUSAL if total.is_at_cap else total.problem)
         if total.problem:  # the default cap lets nothing wait for a count that may never come
             return Gate(self.name)
-        is_far = 0 < 2 * self._state.call_max_micros < total.limit_micros - total.micros
-        return Gate(self.name, "", self._state.priced_bytes, unpriced_max=1 if is_far else 0)
+        is_far = self._is_far_from(total.limit_micros)
+        return Gate(
+            self.name, priced_bytes=self._state.priced_bytes, unpriced_max=1 if is_far else 0
+        )
+
+    def _is_far_from(self, limit_micros: int) -> bool:
+        """Whether an unpriced call and the next fit below the limit, at the highest price yet."""
+        if not self._state.call_max_micros:  # nothing shows yet what a call costs
+            return False
+        remaining_micros = limit_micros - self._state.micros
+        return 2 * self._state.call_max_micros < remaining_micros
 
     async def start(self, grant: str) -> None:
         """Create the files, price what a kill has left, and apply a grant that is new."""

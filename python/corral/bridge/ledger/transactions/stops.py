@@ -62,8 +62,13 @@ async def _stop_task(connection: Connection, stop: RoomNotice, task: IssueTask) 
         paragraphs = [stop_texts.format_issue_ended(task.number)]
     has_no_job = task.state == TaskState.ENDED or task.is_paused
     if task.job_id and has_no_job:  # a cancelled job ends its own work
-        place = (task.room_id, task.ghost, task.owner, stop.thread_root)
-        owner = background.Owner(*place, task=task.job_id)
+        owner = background.Owner(
+            room_id=task.room_id,
+            ghost=task.ghost,
+            sender=task.owner,
+            thread_root=stop.thread_root,
+            task=task.job_id,
+        )
         await background.queue_stop(NoticeKind.TASK_STOPPED, stop.notice_id, owner, connection)
     for pull in await connection.fetch(SQL["stop_pulls"], task.ghost, task.context_id):
         await cancel_jobs(connection, stop, pull=pull["pull"])

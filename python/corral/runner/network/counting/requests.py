@@ -36,8 +36,10 @@ _UNBOUNDED: Final = re.compile(
 _AZURE_DEPLOYMENT: Final = re.compile(r"/openai/deployments/[^/]+(?=/)")  # it names a model
 _MODEL_IN_PATH: Final = re.compile(r"/models/([^/:]+):")
 _MODEL_IN_BODY: Final = re.compile(rb'"model"\s*:\s*"([^"]*)"')
-_BACKGROUND: Final = re.compile(rb'kground"\s*:\s*[t"1]')  # a search is faster from a rare letter
-_ESCAPED_LETTER: Final = re.compile(rb"\\u00[67]")
+# A body that matches neither of these cannot set `background`, so it need not be parsed.
+# The key's opening quote is left out, because JSON has so many quotes that they slow the search.
+_BACKGROUND_IS_SET: Final = re.compile(rb'background"\s*:\s*[t"1]')  # to true, a string or 1
+_ESCAPED_LETTER: Final = re.compile(rb"\\u00[67]")  # which could spell that key
 _MEDIUM: Final = re.compile(rb'"data(?::[^",]{1,99},|": ?")[\w+/=]{4096,}')
 
 
@@ -109,7 +111,7 @@ class ModelRequest:
 
     def _is_background(self, body: bytes) -> bool:
         """Parsing takes milliseconds, so it needs a reason: the key, or an escaped letter."""
-        if _BACKGROUND.search(body) or _ESCAPED_LETTER.search(body):
+        if _BACKGROUND_IS_SET.search(body) or _ESCAPED_LETTER.search(body):
             return bool(self._parse_body().get("background"))
         return False
 
