@@ -1,4 +1,7 @@
-"""Ask agents about their background work in a room. Nothing that they report is stored."""
+"""Send agents the queries that start no turn, such as for their background work in a room.
+
+Nothing that they report is stored here.
+"""
 
 import asyncio
 import urllib.parse

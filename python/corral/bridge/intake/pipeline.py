@@ -1,14 +1,4 @@
-"""Take one message through the four stages of intake.
-
-| stage | module | decides |
-| --- | --- | --- |
-| address | `recipients` | which agents it is meant for |
-| authorise | `access` | whether its sender, device and room may use them |
-| interpret | `intents` | whether it is a command, a stop, an answer or a request |
-| compose | `prompts` | what the agent gets: quotes, files and history |
-
-`facts` reads the room first, so the first three stages need no I/O.
-"""
+"""Take one message through the four stages of intake, which `stages` lists."""
 
 from dataclasses import replace
 from typing import Any, Final

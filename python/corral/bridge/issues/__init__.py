@@ -1,1 +1,13 @@
-"""Issue tasks."""
+"""Issue tasks: an agent works on a forge's issue, which `!issue` or a label has handed over.
+
+A task is a row in `ledger.issue_tasks`, and gets a job only when its agent has room. Its path is:
+
+    1. command        runs `!issue`, as parsed by `arguments`, and accepts a task for each issue
+       label_events   accepts a task by label, for the person and chat that `label_owners` finds
+    2. scheduler      gives a waiting task its job
+    3. endings        settles a task that has no open job, and tells its owner
+    4. pull_search    has the forge asked for a pull request that no result has named
+
+`lists` words `!issues`. The job runs like any other, with the additions in `worker.issue_tasks` and
+`worker.issue_pauses`.
+"""

@@ -1,1 +1,7 @@
-"""The reading of other people's text."""
+"""Show an agent what other people have written in an issue or pull request.
+
+screening      decides whose text a conversation may read
+visible_text   removes what the forge's page hides, with `markdown_blocks`
+quoting        marks the rest as other people's text, and divides it into pages
+discussions    formats a description and its comments
+"""

@@ -1,1 +1,8 @@
-"""The proxy's records."""
+"""What the proxy and the runner remember about a conversation's forge. No sandbox sees these files.
+
+journal         each push and pull request of a conversation
+home_branches   the branches and commits that a home has pushed
+sightings       the pull requests and comments that a request has read
+own_texts       a pull request's title and description as Corral wrote them
+hand_overs      when a person vouched for an issue task's text
+"""

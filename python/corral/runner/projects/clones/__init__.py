@@ -1,1 +1,11 @@
-"""The making of clones."""
+"""Make a conversation's clone of a project. Start at `cloning`.
+
+clone_requests     the request for a clone; `clone_paths` says where it goes
+bases              starts its branch at the remote's version of the base
+published_bases    finds a commit that the server has, if no base is set
+private_work       keeps the source's own work out of a clone for another home
+safeguards         copies the source's hooks, ignore patterns and deny rules
+ignored_files      copies the files that `copy_ignored` names
+manifests          records what the clone lacked and got
+follow_up_clones   brings a follow-up's clone to its pull request's latest commit
+"""
