@@ -90,7 +90,7 @@ async def _withdraw(connection: Connection, ghost: str, event: LabelEvent) -> No
 async def _add_notice(
     connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat, text: str
 ) -> None:
-    """Queue a silent notice. It has the kind of a schedule's, which every release can post."""
+    """Queue a silent notice. It has the kind of a schedule's, which every release purges."""
     notice_id = ids.room_notice(NoticeKind.SCHEDULE, f"label {event.id}", ghost)
     values = (notice_id, chat.room_id, ghost, chat.owner, None, text, False)
     await connection.execute(store.SQL["add_notice"], *values)

@@ -157,7 +157,7 @@ SELECT i.*, coalesce(t.cost, 0) AS cost, t.has_unpriced IS TRUE AS has_unpriced,
  ORDER BY i.seq;
 
 -- name: add_notice
--- It has the kind of a schedule's notices, which every release can post.
+-- It has the kind of a schedule's notices. Release 0.11 would post another kind, but never purge it.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body, notify)
 VALUES ($1, 'schedule', $2, $3, $4, $5, $6, $7) ON CONFLICT DO NOTHING;
 
