@@ -1,8 +1,8 @@
 """On a real Gitea, a push through the proxy loses nobody else's change."""
 
 from tests.harness.forge.gitea import GiteaRepository, run_gitea
-from tests.unit.runner.forge.test_git_proxy import open_proxy
-from tests.unit.runner.forge.test_rewrites import BRANCH, Team
+from tests.unit.runner.forge.pushing.test_git_proxy import open_proxy
+from tests.unit.runner.forge.pushing.test_rewrites import BRANCH, Team
 
 
 async def test_only_a_push_that_keeps_a_colleagues_change_arrives(tmp_path, blockbuster):

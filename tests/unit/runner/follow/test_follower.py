@@ -32,7 +32,7 @@ from corral.runner.storage.spool import Spool
 from tests.harness.forge.mocks import GitHubMock, Response
 from tests.unit.runner.follow.test_event_rules import list_spooled
 from tests.unit.runner.follow.test_records import PULL, STATUS
-from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.forge.pushing.test_git_proxy import plan_mock
 
 pytestmark = pytest.mark.suite("ci")
 DAY_S = 86_400

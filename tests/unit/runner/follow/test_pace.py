@@ -18,7 +18,7 @@ from tests.harness.forge.rate_limiter import RateLimiter
 from tests.harness.forge.waves import DUE_S, INTERVAL_S, Waves
 from tests.suites import sample_cases
 from tests.unit.runner.follow.test_event_rules import NOW, list_spooled, open_store, quiet_spool
-from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.forge.pushing.test_git_proxy import plan_mock
 
 __all__ = ["quiet_spool"]
 in_ci = pytest.mark.suite("ci")

@@ -28,7 +28,7 @@ from tests.unit.runner.follow.test_event_rules import (
     quiet_spool,
     see,
 )
-from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.forge.pushing.test_git_proxy import plan_mock
 
 __all__ = ["quiet_spool"]
 

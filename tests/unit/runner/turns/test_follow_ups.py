@@ -16,7 +16,7 @@ from corral.runner.protocol.names import session_id
 from corral.runner.sandbox.confinement import HomesPlan
 from tests.harness.agents.lab import write
 from tests.lint.repository import ROOT
-from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.forge.pushing.test_git_proxy import plan_mock
 from tests.unit.runner.runner_host import AGENT, WAIT_S
 from tests.unit.runner.turns.test_cloning import COMMIT, Shop
 from tests.unit.runner.turns.test_homes import message

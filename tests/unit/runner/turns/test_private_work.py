@@ -9,7 +9,7 @@ from corral.runner.sandbox.confinement import HomesPlan
 from tests.harness import conda
 from tests.harness.agents.lab import write
 from tests.harness.forge.mocks import GitHubMock
-from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.forge.pushing.test_git_proxy import plan_mock
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
 from tests.unit.runner.turns.test_homes import message
 from tests.unit.runner.turns.test_merges import MOVED

@@ -23,7 +23,7 @@ from corral.runner.projects.merges import watch
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write
 from tests.harness.forge.mocks import GitHubMock
-from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.forge.pushing.test_git_proxy import plan_mock
 from tests.unit.runner.test_plan import sources
 from tests.unit.runner.turns.test_cloning import COMMIT, Shop
 from tests.unit.runner.turns.test_isolation import request_hosts

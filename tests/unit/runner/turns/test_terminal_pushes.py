@@ -11,7 +11,7 @@ from corral.runner.network.plan import NetworkPlan
 from corral.runner.protocol.messages import Late
 from tests.harness.agents.lab import write
 from tests.lint.repository import ROOT
-from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.forge.pushing.test_git_proxy import plan_mock
 from tests.unit.runner.turns import test_handoff as handoff
 from tests.unit.runner.turns.test_cloning import COMMIT, Shop
 from tests.unit.runner.turns.test_follow_ups import COWBOY

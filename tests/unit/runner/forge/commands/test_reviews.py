@@ -6,7 +6,7 @@ from tests.harness.forge.mocks import ForgejoMock, GitHubMock, GitLabMock, Respo
 from tests.harness.forge.pull_commands import BRANCH
 from tests.harness.forge.rate_limiter import RateLimiter
 from tests.suites import sample_cases
-from tests.unit.runner.forge.test_pull_commands import agent, forge
+from tests.unit.runner.forge.commands.test_pull_commands import agent, forge
 
 __all__ = ["agent", "forge"]
 CHANGES = "changes requested"

@@ -6,8 +6,8 @@ import pytest
 
 from tests.harness.forge.hosting import SIGNATURE, LargeFiles, host_repository
 from tests.harness.forge.mocks import GitHubMock
-from tests.unit.runner.forge.test_git_proxy import LIST, OWN, PUSH, format_push
-from tests.unit.runner.forge.test_git_proxy import proxy as proxy  # noqa: PLC0414
+from tests.unit.runner.forge.pushing.test_git_proxy import LIST, OWN, PUSH, format_push
+from tests.unit.runner.forge.pushing.test_git_proxy import proxy as proxy  # noqa: PLC0414
 
 BATCH = "info/lfs/objects/batch"
 UPSTREAM = "../../big/shop.git"

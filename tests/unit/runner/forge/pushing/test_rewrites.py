@@ -8,8 +8,8 @@ from corral.core.http import client
 from corral.runner.forge.pushing import rewrites, scratch_repository
 from tests.harness.forge.mocks import Response
 from tests.harness.https_proxy import HOST, https_proxy
-from tests.unit.runner.forge import test_git_proxy
-from tests.unit.runner.forge.test_git_proxy import PUSH
+from tests.unit.runner.forge.pushing import test_git_proxy
+from tests.unit.runner.forge.pushing.test_git_proxy import PUSH
 
 proxy = test_git_proxy.proxy
 BRANCH = "corral/1"
