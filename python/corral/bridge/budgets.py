@@ -35,7 +35,7 @@ class Budget:
 
 
 @dataclass(slots=True)
-class Usage:
+class BudgetUsage:
     runs: int = 0
     run_time_s: float = 0.0
     cost: float = 0.0
@@ -62,7 +62,7 @@ class Budgets:
     def get(self, account: Account) -> Budget:
         return self.by_account.get(account) or self.by_account.get((account[0], ANY), Budget())
 
-    def compute_share(self, ghost: str, others: Usage) -> Budget:
+    def compute_share(self, ghost: str, others: BudgetUsage) -> Budget:
         """Return what one payer may use of an agent's unprompted budget, beside the others."""
         whole = self.get((Scope.UNPROMPTED, ghost))
         part: dict[str, Any] = {}
@@ -116,12 +116,12 @@ def accounts_of(ghost: str, payer: str, *, unprompted: bool) -> list[Account]:
     return accounts
 
 
-class Spending:
+class DailySpending:
     """The day's usage while jobs are admitted, in order. `rows` come from `read_usage`."""
 
     def __init__(self, budgets: Budgets, rows: Iterable[Mapping[str, Any]] = ()) -> None:
         self._budgets = budgets
-        self.usage: defaultdict[Account, Usage] = defaultdict(Usage)
+        self.usage: defaultdict[Account, BudgetUsage] = defaultdict(BudgetUsage)
         self.guessed: set[Account] = set()  # their cost includes a guess
         self._billed: defaultdict[str, float] = defaultdict(float)  # by agent
         for row in rows:
@@ -145,7 +145,7 @@ class Spending:
         ghost = name.partition(" ")[0]
         whole = self.usage[Scope.UNPROMPTED, ghost]
         own = self.usage[account]
-        others = Usage(
+        others = BudgetUsage(
             runs=whole.runs - own.runs,
             run_time_s=whole.run_time_s - own.run_time_s,
             cost=whole.cost - own.cost,

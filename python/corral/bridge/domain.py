@@ -60,7 +60,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, Protocol
 
-from corral.bridge.budgets import Account, Budgets, Scope, Spending
+from corral.bridge.budgets import Account, Budgets, DailySpending, Scope
 from corral.bridge.origins import RULES_OF
 from corral.bridge.origins import Origin as Origin  # noqa: PLC0414  re-exported
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
@@ -343,10 +343,10 @@ class Queue:
         rooms: Mapping[str, int],
         total: int,
         agents: Mapping[str, int] | None = None,
-        spending: Spending | None = None,
+        spending: DailySpending | None = None,
         unprompted: Iterable[Sequence[str]] = (),
     ) -> None:
-        self._spending = spending or Spending(limits.budgets)
+        self._spending = spending or DailySpending(limits.budgets)
         self._rooms = _Occupancy(Reason.ROOM_QUEUE_FULL, limits.room_queue_capacity, dict(rooms))
         self._all = _Occupancy(Reason.GLOBAL_QUEUE_FULL, limits.global_queue_capacity, {"": total})
         self._agents = _Occupancy(

@@ -8,7 +8,7 @@ from typing import Final
 
 from corral.bridge.domain import Reason
 from corral.bridge.ledger.issue_tasks import issue_texts
-from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask, TaskState
+from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask, IssueTaskState
 from corral.core.text import fit_code_span, join_paragraphs
 from corral.core.wire.costs import format_cost
 from corral.core.wire.issues import Obstacle
@@ -80,9 +80,9 @@ def _rank(one: ListedTask, *, is_latest: bool) -> Rank:
         return Rank.ASKS
     if task.is_paused and task.reason != Ending.STOPPED:
         return Rank.WAITING
-    if task.state == TaskState.RUNNING:
+    if task.state == IssueTaskState.RUNNING:
         return Rank.RUNNING
-    if task.state == TaskState.WAITING:
+    if task.state == IssueTaskState.WAITING:
         return Rank.WAITING
     is_done = task.reason == Reason.ANSWERED and bool(task.pull_number)
     if is_done or task.reason in _SETTLED or not is_latest:

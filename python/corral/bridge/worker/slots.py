@@ -22,7 +22,7 @@ from corral.bridge.ledger.queue.waits import SLOTS_SQL
 
 
 @dataclass(frozen=True, slots=True)
-class Usage:
+class SlotUsage:
     """The slots that one agent's jobs have."""
 
     leased: int = 0
@@ -37,20 +37,20 @@ class ClaimLimits:
     without_slot: list[str]  # agents that must get no new work
 
 
-async def read_usage(connection: Connection, paused: Collection[str]) -> dict[str, Usage]:
+async def read_usage(connection: Connection, paused: Collection[str]) -> dict[str, SlotUsage]:
     """An agent in `paused` rejects our credentials, so its tasks count as stalled."""
     usage = {}
     rows = await connection.fetch(f"WITH {SLOTS_SQL['slots']}\n{SLOTS_SQL['count']}")
     for ghost, leased, queued, stalled in rows:
         if ghost in paused:
-            usage[ghost] = Usage(leased=leased, stalled=queued + stalled)
+            usage[ghost] = SlotUsage(leased=leased, stalled=queued + stalled)
         else:
-            usage[ghost] = Usage(leased=leased, queued=queued, stalled=stalled)
+            usage[ghost] = SlotUsage(leased=leased, queued=queued, stalled=stalled)
     return usage
 
 
 def compute_limits(
-    usage: Mapping[str, Usage], agents: Collection[str], concurrency: int, share: int | None
+    usage: Mapping[str, SlotUsage], agents: Collection[str], concurrency: int, share: int | None
 ) -> ClaimLimits:
     """`share` is the number of slots that one agent may have."""
     shared_free = concurrency - sum(used.leased + used.queued for used in usage.values())
@@ -58,7 +58,7 @@ def compute_limits(
     without_lease = []
     without_slot = []
     for ghost in {*agents, *usage}:
-        used = usage.get(ghost, Usage())
+        used = usage.get(ghost, SlotUsage())
         free = shared_free - used.stalled
         if share is not None:
             free = min(free, share - used.leased - used.queued - used.stalled)

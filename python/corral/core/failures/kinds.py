@@ -49,7 +49,7 @@ class Cure(Enum):
     PERSON = auto()
 
 
-class Obstacle(StrEnum):
+class RetryObstacle(StrEnum):
     """Why it is not safe to continue after a kill."""
 
     COMMAND = auto()

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 from typing import Final
 
-from corral.core.failures.kinds import Kind, Leftover, Obstacle
+from corral.core.failures.kinds import Kind, Leftover, RetryObstacle
 
 AUDIO_NOT_UNDERSTOOD: Final = (
     "The audio was not understood, so the agent did not get it. "
@@ -70,12 +70,12 @@ WAITS: Final[dict[str, str]] = {  # they begin the notice of an automatic retry
     Kind.KILLED: "I was interrupted.",
 }
 OBSTACLES: Final[dict[str, str]] = {  # they follow "because"
-    Obstacle.COMMAND: "a command was running",
-    Obstacle.OPEN_CALL: "a tool call may not have finished",
-    Obstacle.BACKGROUND_WORK: "background work was running",
-    Obstacle.SHUTDOWN: "I was shut down",
-    Obstacle.REBOOT: "the machine was restarted",
-    Obstacle.NO_PROOF: "I cannot tell whether a command was running",
+    RetryObstacle.COMMAND: "a command was running",
+    RetryObstacle.OPEN_CALL: "a tool call may not have finished",
+    RetryObstacle.BACKGROUND_WORK: "background work was running",
+    RetryObstacle.SHUTDOWN: "I was shut down",
+    RetryObstacle.REBOOT: "the machine was restarted",
+    RetryObstacle.NO_PROOF: "I cannot tell whether a command was running",
 }
 LEFTOVERS: Final = {
     Leftover.MAY_RUN: "Some work of this request could not be ended, and may still run.",

@@ -50,7 +50,7 @@ class ConditionKind(StrEnum):
     PASSED = "passed"
 
 
-class Obstacle(StrEnum):
+class FixObstacle(StrEnum):
     """A reason why the chat is only told of a problem, and the agent is not asked to fix it."""
 
     NO_PERSON = "no_person"
@@ -73,7 +73,7 @@ class PendingEvent(NamedTuple):
 
     conditions: Sequence[str]
     starts_turn: bool = False
-    obstacles: Sequence[Obstacle] = ()
+    obstacles: Sequence[FixObstacle] = ()
 
 
 _FIXABLE: Final = (ConditionKind.CONFLICT, ConditionKind.FAILED, ConditionKind.REVIEW)
@@ -262,25 +262,27 @@ def digest_status(status: Status) -> str:
     return hex_id("cowboy/pull-status/1", status.commit, status.checks, conflict, *reviewers)
 
 
-def _find_obstacle(record: PullRecord, snapshot: Snapshot, kind: ConditionKind) -> Obstacle | None:
+def _find_obstacle(
+    record: PullRecord, snapshot: Snapshot, kind: ConditionKind
+) -> FixObstacle | None:
     """Return why the agent may not be asked to fix this kind of problem, or None if it may."""
     status = snapshot.status
     if kind is ConditionKind.FAILED and status.has_only_unstarted_failures:
-        return Obstacle.NOT_STARTED
+        return FixObstacle.NOT_STARTED
     if not record.address.is_from_person:
-        return Obstacle.NO_PERSON
+        return FixObstacle.NO_PERSON
     if record.turn_count >= TURNS_MAX:
-        return Obstacle.TURN_LIMIT
+        return FixObstacle.TURN_LIMIT
     if snapshot.reviews_error:
-        return Obstacle.REVIEWS_UNREAD
+        return FixObstacle.REVIEWS_UNREAD
     if status.may_be_approved:
-        return Obstacle.APPROVED
+        return FixObstacle.APPROVED
     if status.pull and status.pull.merges_itself:
-        return Obstacle.AUTO_MERGE
+        return FixObstacle.AUTO_MERGE
     if kind is not ConditionKind.REVIEW and not status.is_ours:
-        return Obstacle.MOVED_BACK if record.is_moved_back else Obstacle.OTHERS_COMMIT
+        return FixObstacle.MOVED_BACK if record.is_moved_back else FixObstacle.OTHERS_COMMIT
     if kind is ConditionKind.FAILED and snapshot.fails_on_base:
-        return Obstacle.FAILS_ON_BASE
+        return FixObstacle.FAILS_ON_BASE
     return None
 
 

@@ -11,7 +11,7 @@ from corral.core.text import fit_code_span, join_paragraphs, printable
 from corral.runner.follow.event_rules import (
     TURNS_MAX,
     ConditionKind,
-    Obstacle,
+    FixObstacle,
     PendingEvent,
     find_kind,
     name_review_condition,
@@ -36,15 +36,15 @@ _UNVERIFIED_REVIEWER: Final = (
     f"To change that, {REMEDY}."
 )
 _OBSTACLES: Final = {
-    Obstacle.NO_PERSON: "no person's request has pushed it",
-    Obstacle.TURN_LIMIT: f"it has had {TURNS_MAX} since a person's request last pushed it",
-    Obstacle.REVIEWS_UNREAD: "its reviews could not be read, and one may be an approval",
-    Obstacle.APPROVED: "it is approved, so a push could merge unreviewed code",
-    Obstacle.AUTO_MERGE: "it is set to merge by itself, so a push could merge unreviewed code",
-    Obstacle.MOVED_BACK: "somebody else has moved the branch back to an earlier commit",
-    Obstacle.OTHERS_COMMIT: "somebody else has pushed its latest commit",
-    Obstacle.FAILS_ON_BASE: "the same fails on its base",
-    Obstacle.NOT_STARTED: "the forge did not start the check, which no push can fix",
+    FixObstacle.NO_PERSON: "no person's request has pushed it",
+    FixObstacle.TURN_LIMIT: f"it has had {TURNS_MAX} since a person's request last pushed it",
+    FixObstacle.REVIEWS_UNREAD: "its reviews could not be read, and one may be an approval",
+    FixObstacle.APPROVED: "it is approved, so a push could merge unreviewed code",
+    FixObstacle.AUTO_MERGE: "it is set to merge by itself, so a push could merge unreviewed code",
+    FixObstacle.MOVED_BACK: "somebody else has moved the branch back to an earlier commit",
+    FixObstacle.OTHERS_COMMIT: "somebody else has pushed its latest commit",
+    FixObstacle.FAILS_ON_BASE: "the same fails on its base",
+    FixObstacle.NOT_STARTED: "the forge did not start the check, which no push can fix",
 }
 _VERDICTS: Final[dict[str, str]] = {
     ReviewVerdict.APPROVED: "approved it",
@@ -81,7 +81,7 @@ def format_notice(record: PullRecord, snapshot: Snapshot, pending: PendingEvent)
     if pending.obstacles:
         reasons = ", and ".join(_OBSTACLES[obstacle] for obstacle in pending.obstacles)
         sentences.append(f"No turn starts, because {reasons}.")
-    if Obstacle.REVIEWS_UNREAD in pending.obstacles:
+    if FixObstacle.REVIEWS_UNREAD in pending.obstacles:
         sentences.append(f"Tell the operator: {_quote(snapshot.reviews_error, ERROR_MAX_CHARS)}.")
     if snapshot.has_unverified_reviewer and snapshot.status.is_open:
         sentences.append(_UNVERIFIED_REVIEWER)

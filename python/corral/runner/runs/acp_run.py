@@ -17,7 +17,7 @@ from corral.core import logs
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint
 from corral.core.failures import texts
-from corral.core.failures.kinds import COST_STOPS, Kind, Leftover, Obstacle
+from corral.core.failures.kinds import COST_STOPS, Kind, Leftover, RetryObstacle
 from corral.core.text import join_paragraphs
 from corral.core.wire import issues
 from corral.core.wire.decisions import FORM_SUFFIX
@@ -323,7 +323,7 @@ class AcpRun(BaseRun):
             is_unseen_command = sent is not None and sent.is_command and sent.may_work_unseen
             if retried.failure.safe_stop_ms and is_unseen_command:
                 # A command is repeated without a note that part of it may be done.
-                return add_facts(result, obstacle=Obstacle.NO_PROOF)
+                return add_facts(result, obstacle=RetryObstacle.NO_PROOF)
             return retried
         result = add_facts(result, kind=Kind.KILLED)
         if not may_retry:

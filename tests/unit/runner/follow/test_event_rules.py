@@ -8,7 +8,7 @@ import pytest
 from corral.bridge.matrix.markdown import to_html
 from corral.core import crashpoints
 from corral.runner.follow import event_rules, poller, record_store, texts, turns
-from corral.runner.follow.event_rules import Obstacle
+from corral.runner.follow.event_rules import FixObstacle
 from corral.runner.follow.records import Address, PullRecord
 from corral.runner.follow.snapshots import ReadDepth, Snapshot, add_reviews
 from corral.runner.forge.facts import Check, CheckState, Comment, Pull, ReviewVerdict
@@ -161,9 +161,9 @@ def test_the_past_stays_silent_when_the_forge_compares_late(has_conflict):
 def test_only_a_persons_pull_request_gets_turns_and_only_five():
     record = event_rules.apply_snapshot(RECORD, see("failed"), NOW)
     assert decide(record._replace(turn_count=4)) == "turn failed"
-    assert decide(record._replace(turn_count=5)) == f"notice failed {Obstacle.TURN_LIMIT}"
+    assert decide(record._replace(turn_count=5)) == f"notice failed {FixObstacle.TURN_LIMIT}"
     webhook = record._replace(address=ADDRESS._replace(is_from_person=False))
-    assert decide(webhook) == f"notice failed {Obstacle.NO_PERSON}"
+    assert decide(webhook) == f"notice failed {FixObstacle.NO_PERSON}"
 
 
 def test_a_change_is_read_whole_once_more_and_then_only_its_checks(monkeypatch):

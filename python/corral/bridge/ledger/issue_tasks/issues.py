@@ -28,7 +28,7 @@ SQL: Final = load_sql("corral.bridge", "sql/issues.sql")
 WAITING_MAX: Final = 200  # for each agent
 
 
-class TaskState(StrEnum):
+class IssueTaskState(StrEnum):
     WAITING = "waiting"
     RUNNING = "running"
     ENDED = "ended"
@@ -86,7 +86,7 @@ class IssueTask:
         if not (self.own_wait and self.paused_at and self.started_at):
             return False
         # An older bridge starts a task without clearing `own_wait`.
-        return self.state != TaskState.ENDED and self.paused_at >= self.started_at
+        return self.state != IssueTaskState.ENDED and self.paused_at >= self.started_at
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,7 +6,7 @@ from datetime import timedelta
 from itertools import islice
 from typing import Final
 
-from corral.bridge.budgets import Budgets, Spending, accounts_of
+from corral.bridge.budgets import Budgets, DailySpending, accounts_of
 from corral.bridge.connection import Connection
 from corral.bridge.ledger.schedules.schedule import Schedule
 from corral.bridge.ledger.schedules.store import SQL
@@ -19,7 +19,7 @@ COUNTED_MAX: Final = 86_400
 async def warn_of_budget(connection: Connection, schedule: Schedule, budgets: Budgets) -> str:
     """Return a paragraph to append to the schedule's confirmation, or an empty text."""
     accounts = accounts_of(schedule.ghost, schedule.owner or "", unprompted=True)
-    spending = Spending(budgets)
+    spending = DailySpending(budgets)
     limits = [spending.get_budget(account) for account in accounts]
     allowed = min((limit.runs for limit in limits if limit.runs is not None), default=None)
     is_metered = any(limit.run_time_s is not None or limit.cost is not None for limit in limits)

@@ -5,7 +5,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
-from corral.bridge.budgets import ANY, Budget, Budgets, Scope, Spending
+from corral.bridge.budgets import ANY, Budget, Budgets, DailySpending, Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Reason
 from corral.core.ids import digest
@@ -26,9 +26,9 @@ class Denial(NamedTuple):
     source: str
 
 
-async def read_spending(connection: Connection, budgets: Budgets) -> Spending:
+async def read_spending(connection: Connection, budgets: Budgets) -> DailySpending:
     start, _ = budgets.day_of(datetime.now(UTC))
-    return Spending(budgets, await connection.fetch(SQL["read_usage"], start))
+    return DailySpending(budgets, await connection.fetch(SQL["read_usage"], start))
 
 
 async def limit_notices(

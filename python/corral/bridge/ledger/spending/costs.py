@@ -9,7 +9,14 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import context_keys, crashpoints, ids
-from corral.bridge.budgets import START_MEASURES, Account, Budgets, Scope, Spending, accounts_of
+from corral.bridge.budgets import (
+    START_MEASURES,
+    Account,
+    Budgets,
+    DailySpending,
+    Scope,
+    accounts_of,
+)
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASON_OF, ControlKind
 from corral.bridge.incoming import NoticeKind
@@ -72,7 +79,7 @@ async def is_unprompted_task(ledger: Ledger, ghost: str, task: str | None) -> bo
     return origin not in (None, Origin.LATE) and not RULES_OF[origin].is_prompted
 
 
-def _find_exhausted(spending: Spending, turn: Mapping[str, Any]) -> Scope | None:
+def _find_exhausted(spending: DailySpending, turn: Mapping[str, Any]) -> Scope | None:
     accounts = _list_accounts(turn)
     if turn["is_waiting"]:
         return spending.find_exhausted(accounts, START_MEASURES)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.budgets import Spending
+from corral.bridge.budgets import DailySpending
 from corral.bridge.chat.approvals import Question, has_seen
 from corral.bridge.domain import (
     State,
@@ -126,7 +126,7 @@ class LedgerSnapshot:
     rooms: dict[str, int]
     jobs: list[OpenJob]
     agents: dict[str, int] = field(default_factory=dict)
-    spending: Spending | None = None  # None: no budget applies
+    spending: DailySpending | None = None  # None: no budget applies
     unprompted: Sequence[Sequence[str]] = ()  # the room and agent of each job without a message
     connected_s: float = math.inf  # an older message may have waited out an outage
 

@@ -15,7 +15,7 @@ from corral.bridge.domain import ControlKind
 from corral.bridge.incoming import NoticeKind, RoomNotice
 from corral.bridge.ledger import background
 from corral.bridge.ledger.issue_tasks import issue_commands, issues
-from corral.bridge.ledger.issue_tasks.issues import IssueTask, TaskState
+from corral.bridge.ledger.issue_tasks.issues import IssueTask, IssueTaskState
 from corral.bridge.ledger.queue import dependents, steering
 from corral.bridge.ledger.schedules import retries
 from corral.bridge.ledger.transactions.admission_plan import NewControl, Plan
@@ -54,13 +54,13 @@ async def _stop_task(connection: Connection, stop: RoomNotice, task: IssueTask) 
     """Stop the task with its background work and its follow-ups, and return the reply."""
     jobs = await cancel_jobs(connection, stop, context_id=task.context_id)
     await issues.stop(connection, [task])
-    if task.state != TaskState.ENDED or any(job["origin"] in ISSUE_ORIGINS for job in jobs):
+    if task.state != IssueTaskState.ENDED or any(job["origin"] in ISSUE_ORIGINS for job in jobs):
         paragraphs = [stop_texts.format_issue_stop(task.number)]
     elif jobs:
         paragraphs = [stop_texts.format_reply_stop(f"issue {task.number}")]
     else:
         paragraphs = [stop_texts.format_issue_ended(task.number)]
-    has_no_job = task.state == TaskState.ENDED or task.is_paused
+    has_no_job = task.state == IssueTaskState.ENDED or task.is_paused
     if task.job_id and has_no_job:  # a cancelled job ends its own work
         owner = background.Owner(
             room_id=task.room_id,

@@ -74,7 +74,7 @@ async def plan_retry(
     if not (events or failure.obstacle) or not is_allowed(run, await run.agents.card(job.ghost)):
         return None
     if not events:
-        unknown = texts.OBSTACLES[kinds.Obstacle.NO_PROOF]
+        unknown = texts.OBSTACLES[kinds.RetryObstacle.NO_PROOF]
         return GiveUp(texts.OBSTACLES.get(failure.obstacle, unknown))
     if not did_no_work and retry_policy.has_slash_command(job.prompt or ""):
         return GiveUp(retry_policy.SLASH_COMMAND)

@@ -3,7 +3,7 @@
 import math
 
 from corral.core.clock import mono_s
-from corral.core.failures.kinds import Obstacle
+from corral.core.failures.kinds import RetryObstacle
 from corral.runner.supervision import reboots
 from corral.runner.supervision.reboots import Shutdown
 
@@ -22,17 +22,17 @@ class CommandHistory:
         if reboots.names_switch(command):
             self._named.add(Shutdown.SWITCH)
 
-    def find_obstacle(self, shutdown: Shutdown, *, is_sandboxed: bool) -> Obstacle | None:
+    def find_obstacle(self, shutdown: Shutdown, *, is_sandboxed: bool) -> RetryObstacle | None:
         """The retry of a task that has rebooted or switched the machine could do that again."""
         if shutdown is Shutdown.UNPLANNED:
-            return Obstacle.SHUTDOWN
+            return RetryObstacle.SHUTDOWN
         if shutdown is Shutdown.RESTART:
             return None
         if shutdown is Shutdown.REBOOT:
-            obstacle = Obstacle.REBOOT
+            obstacle = RetryObstacle.REBOOT
             suspect_s = reboots.SUSPECT_S
         else:
-            obstacle = Obstacle.SHUTDOWN
+            obstacle = RetryObstacle.SHUTDOWN
             suspect_s = reboots.SWITCH_SUSPECT_S
         is_able = not is_sandboxed and reboots.is_administrator()
         is_suspect = is_able and mono_s() - self._latest_s < suspect_s

@@ -20,7 +20,7 @@ from typing import Any
 from corral.core import logs
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
-from corral.core.failures.kinds import Kind, Obstacle
+from corral.core.failures.kinds import Kind, RetryObstacle
 from corral.core.shapes import as_object
 from corral.core.wire.a2a import WORK_ENDING
 from corral.core.wire.status_facts import Failure
@@ -70,19 +70,19 @@ class WorkStore:
     def read_mark(self, turn: str) -> Failure:
         """Return since when every call of a dead runner's turn has ended, or else the obstacle."""
         mark = self._locate(f"{turn}.settled")
-        obstacle = self.read(f"{turn}.obstacle").decode(errors="replace") or Obstacle.NO_PROOF
+        obstacle = self.read(f"{turn}.obstacle").decode(errors="replace") or RetryObstacle.NO_PROOF
         with contextlib.suppress(OSError):
             if mark.read_bytes() in (boot_id().encode(), _ANY_BOOT):
                 return Failure(kind=Kind.KILLED, safe_stop_ms=int(mark.stat().st_mtime * 1000))
             if mark.stat().st_size:
-                obstacle = Obstacle.REBOOT
+                obstacle = RetryObstacle.REBOOT
         return Failure(kind=Kind.KILLED, obstacle=obstacle)
 
-    def set_mark(self, turn: str, obstacle: Obstacle | None) -> None:
+    def set_mark(self, turn: str, obstacle: RetryObstacle | None) -> None:
         with contextlib.suppress(OSError):
             self._locate(f"{turn}.settled").unlink(missing_ok=True)
             self._locate(f"{turn}.obstacle").unlink(missing_ok=True)
-            if obstacle is not Obstacle.NO_PROOF:  # that is what the lack of a file means
+            if obstacle is not RetryObstacle.NO_PROOF:  # that is what the lack of a file means
                 make_private(self._directory)
                 name = "obstacle" if obstacle else "settled"
                 self._locate(f"{turn}.{name}").write_text(obstacle or boot_id())
@@ -121,7 +121,7 @@ class WorkStore:
             self._locate(turn).replace(self._locate(next_turn))
 
     def remove(self, turn: str) -> None:
-        self.set_mark(turn, Obstacle.NO_PROOF)
+        self.set_mark(turn, RetryObstacle.NO_PROOF)
         with contextlib.suppress(OSError):
             self._locate(f"{turn}.session").unlink(missing_ok=True)
             self._locate(turn).unlink()
@@ -188,36 +188,38 @@ class WorkLog:
         self._timer: asyncio.TimerHandle | None = None
         self._interruptions: Interruptions | None = None  # while a prompt runs
         self._may_continue = False
-        self._veto: Obstacle | None = Obstacle.NO_PROOF  # None while a turn runs undisturbed
-        self._marked: Obstacle | None = Obstacle.NO_PROOF
+        self._veto: RetryObstacle | None = (
+            RetryObstacle.NO_PROOF
+        )  # None while a turn runs undisturbed
+        self._marked: RetryObstacle | None = RetryObstacle.NO_PROOF
         self._has_fresh_failure = False
         self._has_other_work = False
         self._is_urgent = False
 
-    def find_obstacle(self) -> Obstacle | None:
+    def find_obstacle(self) -> RetryObstacle | None:
         """Return None if the prompt may be continued after a kill, because every call has ended.
 
         A kill can hit a command just before its agent, which then still reports it as failed. So a
         failed call counts as ended only once the model has gone on.
         """
         if not self._may_continue:
-            return Obstacle.NO_PROOF
+            return RetryObstacle.NO_PROOF
         running = [call for call in self._open.values() if not call.is_draft]
         if any(call.facts.get("kind") == "execute" and not call.blocked for call in running):
-            return Obstacle.COMMAND
+            return RetryObstacle.COMMAND
         if self._has_other_work:
-            return Obstacle.BACKGROUND_WORK
+            return RetryObstacle.BACKGROUND_WORK
         has_unknown_result = any(call.heading == STARTED for call in self.calls)
         if running or has_unknown_result or self._has_fresh_failure:
-            return Obstacle.OPEN_CALL
+            return RetryObstacle.OPEN_CALL
         return None
 
     def drop_mark(self) -> None:
         """Call this when the turn begins to end. What a stop does to a call is no kill."""
-        self._veto = Obstacle.NO_PROOF
+        self._veto = RetryObstacle.NO_PROOF
         self._update_mark()
 
-    def leave_mark(self, obstacle: Obstacle | None) -> None:
+    def leave_mark(self, obstacle: RetryObstacle | None) -> None:
         """Without an obstacle or a new call, the next runner takes the agent's end for a kill."""
         self._veto = obstacle
         self.commit()
@@ -393,7 +395,7 @@ class WorkLog:
             return
         obstacle = self._veto or self.find_obstacle()
         if self._is_list_lost or not self._may_continue:
-            obstacle = Obstacle.NO_PROOF
+            obstacle = RetryObstacle.NO_PROOF
         if obstacle is not self._marked:
             self._store.set_mark(self._turn, obstacle)
             self._marked = obstacle
