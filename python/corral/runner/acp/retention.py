@@ -84,7 +84,7 @@ class Retention:
                 if lineage in (other.lineage, other.session):
                     self._store(replace(other, replaced=True))
                     self.expire(other.session)
-        # An issue task's push log must outlast its pull request, and a reply can continue it.
+        # An issue task's journal must outlast its pull request, and a reply can continue it.
         one_off = is_new and chat.one_off and chat.issue is None
         self._store(_Entry(request.session, lineage, started_ms=wall_ms(), one_off=one_off))
 

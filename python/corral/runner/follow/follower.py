@@ -138,7 +138,7 @@ class Follower:
     def watch_terminal(self, channel: Channel, is_open: Callable[[], bool]) -> None:
         """Follow what the conversation's terminal pushes and opens, until that is closed.
 
-        A terminal sends no message, at which its push log would be read.
+        A terminal sends no message, at which its journal would be read.
         """
         if channel.directory not in self._terminals:
             task = asyncio.create_task(self._read_terminal_pushes(channel, is_open))

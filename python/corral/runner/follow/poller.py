@@ -383,7 +383,7 @@ def _may_reappear(record: PullRecord, now_ms: int) -> bool:
 def _should_follow(record: PullRecord, snapshot: Snapshot) -> bool:
     """Whether the forge's pull request is the one that the record means, and is worth following.
 
-    A push log of release 0.9 may name one that ended long ago, or that belongs to another
+    A journal of release 0.9 may name one that ended long ago, or that belongs to another
     project. A closed one may be reopened, and a merged one is kept only to tell its chat.
     """
     pull = snapshot.status.pull

@@ -33,7 +33,7 @@ TRACKED: Final = register(
 
 
 class JournalTracker:
-    """Finds the pull requests to follow in each conversation's log of pushes, its journal.
+    """Finds the pull requests to follow in each conversation's journal.
 
     An opened pull request gets a stored record, and a push can move its news to the chat that
     pushed. `scope` is the agent and the source of its requests. `on_change` is called with the
@@ -120,7 +120,7 @@ class JournalTracker:
     def _read_journal(
         self, channel: Channel, address: Address | None, inferred: Sequence[Entry] = ()
     ) -> None:
-        """Apply the unread part of a push log to the followed pull requests, and mark it read.
+        """Apply the unread part of a journal to the followed pull requests, and mark it read.
 
         `address` is the chat and sender of the request that pushed. Without it, release 0.9 has
         written the entries, and what has already happened to their pull requests is not
@@ -229,7 +229,7 @@ class JournalTracker:
             self._store.save(record._replace(skips_past=True))
 
     def _store_progress(self, channel: Channel, address: Address, offset: int) -> None:
-        """Store the conversation's latest request, and how far its push log has been read."""
+        """Store the conversation's latest request, and how far its journal has been read."""
         fields = {"source": self._source, "address": address.to_json(), "offset": offset}
         channel.create()  # and its parent
         channel.write_record(records.FORGE_REQUEST, fields, flush=True)
@@ -308,7 +308,7 @@ def is_same_task(first: Address, second: Address) -> bool:
 
 
 def _find_last(channel: Channel, step: Step, branch: str, end: int = 0) -> Entry | None:
-    """Return the push log's last entry of this step for the branch, if any.
+    """Return the journal's last entry of this step for the branch, if any.
 
     With `end`, only entries before that byte offset count.
     """
@@ -318,6 +318,6 @@ def _find_last(channel: Channel, step: Step, branch: str, end: int = 0) -> Entry
 
 
 def _read_offset(channel: Channel) -> int:
-    """Return the byte offset up to which the conversation's push log has been read."""
+    """Return the byte offset up to which the conversation's journal has been read."""
     offset = channel.read_record(records.FORGE_REQUEST).get("offset")
     return offset if isinstance(offset, int) else 0

@@ -200,10 +200,10 @@ def read_home(channel: Channel) -> str:
 
 
 def locate_homes(agent: str, channels: Path) -> Path:
-    """Return the folder with the push logs of all of the agent's home directories."""
+    """Return the folder with the journals of all of the agent's home directories."""
     return (channels / f"branches-{agent}").absolute()
 
 
 def _locate_home(agent: str, channel: Channel) -> Path:
-    """Return the folder with the push logs of this conversation's home directory."""
+    """Return the folder with the journals of this conversation's home directory."""
     return locate_homes(agent, channel.directory.parent) / read_home(channel)

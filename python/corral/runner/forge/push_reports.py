@@ -211,12 +211,12 @@ def _release_claim(channel: Channel, turn: str) -> bool:
 
 
 def _find_claimed_end(claims: records.Claims) -> int:
-    """Return the byte offset in the push log up to which messages have reported it."""
+    """Return the byte offset in the journal up to which messages have reported it."""
     return max((end for _, end in claims.values()), default=0)
 
 
 def _read_claims(channel: Channel) -> records.Claims:
-    """Return, for each recent turn, the byte range of the push log that its message reports."""
+    """Return, for each recent turn, the byte range of the journal that its message reports."""
     claims = {}
     for turn, offsets in channel.read_record(records.FORGE_CLAIMS).items():
         match offsets:
@@ -226,7 +226,7 @@ def _read_claims(channel: Channel) -> records.Claims:
 
 
 def _store_claims(channel: Channel, claims: records.Claims) -> None:
-    """Store which part of the push log each recent turn reports. A failed write is ignored."""
+    """Store which part of the journal each recent turn reports. A failed write is ignored."""
     newest = dict(list(claims.items())[-CLAIMS_MAX:])
     with contextlib.suppress(OSError):  # on a full disk, the line is repeated
         channel.write_record(records.FORGE_CLAIMS, newest, flush=True)

@@ -1,7 +1,7 @@
 """Answer the bridge's query about issues, and set up and start an issue task's conversation.
 
 The bridge keeps the tasks. The runner only remembers which conversations have worked on an issue,
-because their push logs lead to its pull requests.
+because their journals lead to its pull requests.
 """
 
 import asyncio

@@ -54,7 +54,7 @@ def append_entries(home: str | Path, stem: str, entries: Sequence[Entry]) -> Non
 def drop_foreign(home: Path, entries: Sequence[Entry]) -> list[Entry]:
     """Return the log entries, except those of branches that only other homes have pushed.
 
-    `home` is the folder with the push logs of one home directory. Raises `OSError`.
+    `home` is the folder with the journals of one home directory. Raises `OSError`.
     """
     foreign = set()
     for stem in {find_stem(entry.branch) for entry in entries if entry.branch}:

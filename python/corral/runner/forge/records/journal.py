@@ -19,7 +19,7 @@ READ_MAX_BYTES: Final = 1024 * 1024  # of the newest entries
 
 
 class Step(StrEnum):
-    """What an entry in the log of pushes and pull requests records.
+    """What an entry in a journal records.
 
     A step that ends in "-ing" is an intent, stored beforehand.
     """
@@ -39,7 +39,7 @@ class Step(StrEnum):
 
 
 class Entry(NamedTuple):
-    """One line in the log of pushes and pull requests: what happened to one branch.
+    """One line in a journal: what happened to one branch.
 
     The branch's name lacks `refs/heads/`. Release 0.9 skips an entry with a new step or a new
     field, so known steps get no further field.
@@ -76,7 +76,7 @@ def record_result(journal: str | Path, *entries: Entry) -> None:
 
 
 def read_entries(journal: str | Path, start: int = 0, end: int = 0) -> tuple[list[Entry], int]:
-    """Return a push log's complete entries between two byte offsets, and the offset after them.
+    """Return a journal's complete entries between two byte offsets, and the offset after them.
 
     An `end` of 0 means the end of the file. A missing journal is empty.
     """

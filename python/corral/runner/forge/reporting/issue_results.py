@@ -16,7 +16,7 @@ def add_pull(channel: Channel, result: RunResult, statuses: Mapping[str, Status]
     """Add the latest pull request that an issue task's conversation has opened, if there is one.
 
     `statuses` are the forge's latest words on its branches. They supply what a kill has kept out
-    of the push log.
+    of the journal.
     """
     if result.issue_result or not channel.has_record(records.ISSUE):
         return result

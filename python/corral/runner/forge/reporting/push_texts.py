@@ -115,7 +115,7 @@ def _describe_changes(branch: str, entries: Sequence[Entry], status: Status | No
 
 
 def _describe_logged(branch: str, entries: Sequence[Entry]) -> str:
-    """Describe one branch from its entries in the push log alone."""
+    """Describe one branch from its entries in the journal alone."""
     actions = _describe_actions(branch, entries, None)
     link = _find_link(entries)
     return f"{actions} Pull request: {link}" if link else actions
