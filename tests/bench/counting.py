@@ -13,9 +13,9 @@ from pathlib import Path
 
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
-from corral.runner.spending.account import Terms
-from corral.runner.spending.meter import Accounts
+from corral.runner.spending.meter import Tallies
 from corral.runner.spending.prices import PriceList
+from corral.runner.spending.tally import Terms
 from tests.bench.figures import take_median
 from tests.bench.pushes import read_peak_mib
 
@@ -51,8 +51,8 @@ async def main():
     from corral.runner.network.counting import counter, requests
     from corral.runner.spending import meter, prices
     price = prices.PriceList(dict()).price
-    accounts = meter.Accounts(pathlib.Path(sys.argv[1]), price, meter.Terms())
-    one = accounts.open_meter(lambda *_: None)
+    tallies = meter.Tallies(pathlib.Path(sys.argv[1]), price, meter.Terms())
+    one = tallies.open_meter(lambda *_: None)
     await one.start("task")
     request = requests.ModelRequest("POST", "/v1/messages", b'{{"model": "{MODEL}"}}', 1000)
     (await counter.Counter(one.spec).open_call(request, "https://api.anthropic.com")).close()
@@ -142,7 +142,7 @@ async def start_client(sandbox, port, meter):
 
 async def compare(rounds, folder, sandbox, port):
     """The two sides alternate, so both see the same load."""
-    meter = Accounts(folder, PriceList({}).price, Terms(CAP_MICROS, is_strict=True)).open_meter(
+    meter = Tallies(folder, PriceList({}).price, Terms(CAP_MICROS, is_strict=True)).open_meter(
         lambda *_: None
     )
     await meter.start("task")

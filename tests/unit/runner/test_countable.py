@@ -11,9 +11,9 @@ from corral.runner import prerequisites
 from corral.runner.environment import Inheritance
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
-from corral.runner.spending.account import Terms
 from corral.runner.spending.countable import find_bypass
 from corral.runner.spending.counting import Counting
+from corral.runner.spending.tally import Terms
 from tests.unit.runner.test_plan import sources
 
 CLAUDE = ["claude-agent-acp"]
@@ -121,7 +121,7 @@ def test_the_doctor_reports_a_cap_without_a_key(plan):
 )
 def test_the_default_cap_is_for_an_api_key(plan, tmp_path, variables, settings, terms):
     (only,), _ = plan(variables, **settings)
-    assert Counting(tmp_path, only).accounts.terms == terms
+    assert Counting(tmp_path, only).tallies.terms == terms
 
 
 @pytest.mark.parametrize("settings", [{}, {"task_cost_max": False}])

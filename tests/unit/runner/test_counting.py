@@ -18,9 +18,9 @@ from corral.local.servers.wait import until_true
 from corral.runner.network.counting import counter, responses
 from corral.runner.network.counting.requests import MEDIUM_TOKENS, ModelRequest
 from corral.runner.network.counting.usage import Usage
-from corral.runner.spending.account import Terms
-from corral.runner.spending.meter import RETENTION_S, Accounts
+from corral.runner.spending.meter import RETENTION_S, Tallies
 from corral.runner.spending.rates import Basis, Price
+from corral.runner.spending.tally import Terms
 from tests.harness.counting import serve_in_process, start_armed
 
 TEXT = "word " * 8
@@ -84,7 +84,7 @@ REQUEST = json.dumps({"tools": [{"model": "decoy"}], "model": "asked", "input": 
 
 
 class Bench:
-    """A model's server, and accounts in which every token costs one micro."""
+    """A model's server, and tallies in which every token costs one micro."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -120,7 +120,7 @@ class Bench:
     def load(self, cap=None):
         """`cap` is the user's own, or else whole `Terms`."""
         terms = cap if isinstance(cap, Terms) else Terms(cap, bool(cap), is_billed=True)
-        return Accounts(self.folder, self.price, terms)
+        return Tallies(self.folder, self.price, terms)
 
     async def start(self, cap=None, task="task", grant=""):
         meter = self.load(cap).open_meter(lambda *change: self.changes.append(change))
@@ -464,12 +464,12 @@ READ_TOTAL = """
 import asyncio, pathlib, sys
 from corral.core import crashpoints
 from corral.local.servers.wait import until_true
-from corral.runner.spending.meter import Accounts, Terms
+from corral.runner.spending.meter import Tallies, Terms
 from corral.runner.spending.rates import Basis
 async def price(usage):
     return usage.input_tokens + usage.output_tokens, Basis.KNOWN
 crashpoints.arm(sys.argv[2])
-asyncio.run(Accounts(pathlib.Path(sys.argv[1]), price, Terms()).read_total("task"))
+asyncio.run(Tallies(pathlib.Path(sys.argv[1]), price, Terms()).read_total("task"))
 """
 
 
@@ -486,22 +486,22 @@ async def test_a_kill_of_the_runner_adds_nothing_twice(bench, point):
         sys.executable, "-c", READ_TOTAL, bench.folder, point
     )
     assert await runner.wait() == -signal.SIGKILL
-    accounts = Accounts(bench.folder, Bench(bench.folder).price, Terms())
-    assert (await accounts.read_total("task")).micros == 2 * CALL_MICROS
+    tallies = Tallies(bench.folder, Bench(bench.folder).price, Terms())
+    assert (await tallies.read_total("task")).micros == 2 * CALL_MICROS
     bench.may_price.set()
 
 
 async def test_a_sweep_removes_old_tasks_and_dead_meters(bench):
-    accounts = bench.load()
+    tallies = bench.load()
     await bench.start(task="old")
     before = set(bench.folder.iterdir())
-    live = accounts.open_meter(print)
+    live = tallies.open_meter(print)
     bench.meters.append(live)
     await live.start("running")
     for path in bench.folder.iterdir():
         os.utime(path, (0, time.time() - RETENTION_S - 1))
     recent = await bench.start(task="recent")
     kept = {path for path in bench.folder.iterdir() if path.stem != recent.name} - before
-    accounts.sweep()
+    tallies.sweep()
     assert set(bench.folder.iterdir()) == kept
     assert len(kept) == 6

@@ -197,7 +197,7 @@ class PromptSender:
             is_command=is_command,
             has_other_processes=processes.had_others,
             signs=self.observer.prepare_signs(signs),
-            account=self.spending.account,
+            charged_task=self.spending.task,
         )
         self.driver.feed(ready)
         may_continue = self.plan.auto_continue and vendor.keeps_interrupted_calls

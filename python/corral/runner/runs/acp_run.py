@@ -303,7 +303,7 @@ class AcpRun(BaseRun):
         has_failed = isinstance(conversation.current.result, AgentError)  # at a refused call
         if not has_failed and not await conversation.cancel():
             await conversation.close()
-        await conversation.driver.run(events.TurnCapped(conversation.spending.account))
+        await conversation.driver.run(events.TurnCapped(conversation.spending.task))
         if has_failed:
             conversation.driver.feed(events.ErrorReturned())
         if conversation.closing is not None:

@@ -15,10 +15,10 @@ from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResul
 from corral.runner.protocol.plan import AcpPlan, ExecPlan
 from corral.runner.replies.outcome import add_facts, notice
 from corral.runner.spending import task_totals
-from corral.runner.spending.account import Terms, Total
 from corral.runner.spending.countable import choose_cap, is_billed_by_use
-from corral.runner.spending.meter import Accounts, Listener, Meter
+from corral.runner.spending.meter import Listener, Meter, Tallies
 from corral.runner.spending.prices import PriceList
+from corral.runner.spending.tally import Terms, Total
 from corral.runner.spending.texts import format_estimate
 from corral.runner.storage.directories import write_durably
 
@@ -33,36 +33,36 @@ class Counting:
     def __init__(self, directory: Path, plan: AcpPlan | ExecPlan) -> None:
         self._plan = plan
         self.prices = PriceList(plan.prices)
-        self.accounts = Accounts(directory, self.prices.price, _choose_terms(plan))
+        self.tallies = Tallies(directory, self.prices.price, _choose_terms(plan))
 
     def open_meter(self, on_change: Listener) -> Meter:
         """Begin a conversation's or run's count. Its variables may differ from the last one's."""
-        self.accounts.terms = _choose_terms(self._plan)
-        return self.accounts.open_meter(on_change)
+        self.tallies.terms = _choose_terms(self._plan)
+        return self.tallies.open_meter(on_change)
 
     async def keep_sweeping(self) -> None:
         while True:
-            self.accounts.sweep()
+            self.tallies.sweep()
             await asyncio.sleep(SWEEP_INTERVAL_S)
 
-    async def admit(self, request: PrepareRequest, account: str) -> Total:
+    async def admit(self, request: PrepareRequest, task: str) -> Total:
         """Return the total with which a turn begins, after any grant by a person's retry.
 
-        The turn's account is stored, so that the next runner can report its cost after a kill.
+        The turn's task is stored, so that the next runner can report its cost after a kill.
         """
-        stored = self.accounts.load(account)
+        stored = self.tallies.load(task)
         await stored.start(request.origin.grant)
         with contextlib.suppress(OSError):
-            write_durably(self._locate_turn(request.turn), account.encode())
+            write_durably(self._locate_turn(request.turn), task.encode())
         return stored.total
 
     async def read_lost_cost(self, turn: str) -> TaskCost | None:
         """Return the total of the task that a dead runner's turn has worked on."""
         try:
-            account = self._locate_turn(turn).read_text()
+            task = self._locate_turn(turn).read_text()
         except OSError, ValueError:
             return None
-        return describe_total(account, await self.accounts.read_total(account))
+        return describe_total(task, await self.tallies.read_total(task))
 
     def has_turn(self, turn: str) -> bool:
         with contextlib.suppress(OSError):
@@ -76,8 +76,8 @@ class Counting:
     async def read_costs(self, usage: Mapping[str, Any]) -> list[TaskCost]:
         """Return the totals of a usage record's tasks, with the calls that a kill has cut off."""
         costs = [
-            describe_total(account, await self.accounts.read_total(account))
-            for account in task_totals.list_tasks(usage)
+            describe_total(task, await self.tallies.read_total(task))
+            for task in task_totals.list_tasks(usage)
         ]
         return [cost for cost in costs if cost is not None]
 
@@ -88,11 +88,11 @@ class Counting:
         except OSError, ValueError:
             return {}
 
-    def add_to_conversation(self, session: str, account: str, cost: TaskCost | None) -> None:
+    def add_to_conversation(self, session: str, task: str, cost: TaskCost | None) -> None:
         """Store a task, and its total so far, in an exec conversation's usage record."""
         usage = self.read_conversation(session)
-        is_new = account not in task_totals.list_tasks(usage)
-        task_totals.add_task(usage, account)
+        is_new = task not in task_totals.list_tasks(usage)
+        task_totals.add_task(usage, task)
         has_grown = cost is not None and task_totals.store_count(usage, cost)
         if is_new or has_grown:
             with contextlib.suppress(OSError):
@@ -103,13 +103,13 @@ class Counting:
             self._locate_usage(session).unlink()
 
     def _locate_usage(self, session: str) -> Path:
-        return self.accounts.directory / f"{hex_id('corral/account-usage/1', session)}.usage"
+        return self.tallies.directory / f"{hex_id('corral/account-usage/1', session)}.usage"
 
     def describe_stop(self, total: Total) -> RunResult:
         """Return the notice for a task whose `total` says that it must stop."""
         if total.is_at_cap:
             kind = Kind.TASK_CAP
-            detail = _describe_cap(total, self.accounts.terms.cap_micros or 0)
+            detail = _describe_cap(total, self.tallies.terms.cap_micros or 0)
         else:
             kind = Kind.UNCOUNTED
             detail = f"I stopped this task, because it has a cost cap and {total.problem}."
@@ -117,15 +117,15 @@ class Counting:
         return add_facts(result, kind=kind)
 
     def _locate_turn(self, turn: str) -> Path:
-        return self.accounts.directory / f"{hex_id('corral/account-turn/1', turn)}{_TURN_SUFFIX}"
+        return self.tallies.directory / f"{hex_id('corral/account-turn/1', turn)}{_TURN_SUFFIX}"
 
 
-def describe_total(account: str, total: Total) -> TaskCost | None:
+def describe_total(task: str, total: Total) -> TaskCost | None:
     """Return a total as the producer gets it, or None if the task has made no paid call."""
     if total.is_known and not total.micros:
         return None
     return TaskCost(
-        account,
+        task,
         total.micros,
         has_unpriced=not total.is_known,
         is_guess=total.is_guess,

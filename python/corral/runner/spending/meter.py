@@ -14,7 +14,7 @@ from weakref import WeakSet, WeakValueDictionary
 from corral.core.ids import hex_id
 from corral.runner.network.counting.files import BELL_SUFFIX, GATE_SUFFIX, Gate
 from corral.runner.network.spec import MeterSpec
-from corral.runner.spending.account import Account, PriceFunction, Terms, Total
+from corral.runner.spending.tally import PriceFunction, Tally, Terms, Total
 from corral.runner.storage.directories import DRAFT, make_private
 from corral.runner.tasks import report_errors
 
@@ -26,7 +26,7 @@ BELL_READ_BYTES: Final = 64 * 1024
 Listener = Callable[[str, Total], None]
 
 
-class Accounts:
+class Tallies:
     """The totals of one source's tasks, in a `directory` that no sandbox sees."""
 
     def __init__(self, directory: Path, price: PriceFunction, terms: Terms) -> None:
@@ -34,7 +34,7 @@ class Accounts:
         self.terms = terms
         self.meters: WeakSet[Meter] = WeakSet()
         self._price = price
-        self._loaded: WeakValueDictionary[str, Account] = WeakValueDictionary()
+        self._loaded: WeakValueDictionary[str, Tally] = WeakValueDictionary()
 
     def open_meter(self, on_change: Listener) -> Meter:
         """`on_change` gets a task and its new total, after the proxy has been told of it."""
@@ -44,18 +44,18 @@ class Accounts:
 
     async def read_total(self, task: str) -> Total:
         """Return any task's total, with the calls that a kill has cut off."""
-        account = self.load(task)
-        await account.update()
-        return account.total
+        tally = self.load(task)
+        await tally.update()
+        return tally.total
 
-    def load(self, task: str) -> Account:
+    def load(self, task: str) -> Tally:
         name = hex_id("corral/account/1", task)
-        account = self._loaded.get(name)
-        if account is None:
-            account = Account(self.directory / name, self._price, self.terms)
-            self._loaded[name] = account
-        account.terms = self.terms
-        return account
+        tally = self._loaded.get(name)
+        if tally is None:
+            tally = Tally(self.directory / name, self._price, self.terms)
+            self._loaded[name] = tally
+        tally.terms = self.terms
+        return tally
 
     def sweep(self) -> None:
         """Delete the files of old tasks, and of the meters of earlier runners."""
@@ -80,14 +80,14 @@ class Meter:
     Every call is charged to the task that was started last. No method raises `OSError`.
     """
 
-    def __init__(self, accounts: Accounts, on_change: Listener) -> None:
+    def __init__(self, tallies: Tallies, on_change: Listener) -> None:
         self.name = secrets.token_hex(8)
         self.task = ""
-        self._accounts = accounts
+        self._tallies = tallies
         self._on_change = on_change
-        self._path = accounts.directory / self.name
-        self.spec = MeterSpec(path=str(self._path), is_strict=accounts.terms.is_strict)
-        self._followed: dict[str, Account] = {}  # earlier tasks too, until their calls are over
+        self._path = tallies.directory / self.name
+        self.spec = MeterSpec(path=str(self._path), is_strict=tallies.terms.is_strict)
+        self._followed: dict[str, Tally] = {}  # earlier tasks too, until their calls are over
         self._reported: dict[str, Total] = {}
         self._gate: Gate | None = None
         self._bell: int | None = None
@@ -98,22 +98,22 @@ class Meter:
     @property
     def total(self) -> Total:
         """The current task's total, as far as it is priced."""
-        account = self._followed.get(self.task)
-        return account.total if account else Total()
+        tally = self._followed.get(self.task)
+        return tally.total if tally else Total()
 
     async def start(self, task: str, *, grant: str = "") -> Total:
         """Charge the next calls to a new or continued task. Check the result's `must_stop`.
 
         A `grant` allows the cap once more from the present total. Repeating one changes nothing.
         """
-        account = self._accounts.load(task)
-        await account.start(grant)
+        tally = self._tallies.load(task)
+        await tally.start(grant)
         self.task = task
-        self._followed[task] = account
+        self._followed[task] = tally
         self._gate = None
         self._write_gate()
-        self._reported[task] = account.total
-        return account.total
+        self._reported[task] = tally.total
+        return tally.total
 
     async def settle(self) -> Total:
         """Price all calls that have ended or were cut off, and return the current task's total."""
@@ -134,7 +134,7 @@ class Meter:
         self._remove(GATE_SUFFIX, BELL_SUFFIX)
 
     def _has_running_calls(self) -> bool:
-        return any(account.has_running_calls for account in self._followed.values())
+        return any(tally.has_running_calls for tally in self._followed.values())
 
     def _open_bell(self) -> None:
         path = self._path.with_suffix(BELL_SUFFIX)
@@ -145,12 +145,12 @@ class Meter:
         asyncio.get_running_loop().add_reader(self._bell, self._answer_bell, self._bell)
 
     def _answer_bell(self, bell: int) -> None:
-        """A line is empty, or has an account whose journal cannot be written and the cause."""
+        """A line is empty, or has a tally whose journal cannot be written and the cause."""
         for line in os.read(bell, BELL_READ_BYTES).decode(errors="replace").splitlines():
             name, _, cause = line.partition(" ")
-            for account in self._followed.values():
-                if account.name == name:
-                    account.record_lost_count(cause)
+            for tally in self._followed.values():
+                if tally.name == name:
+                    tally.record_lost_count(cause)
         self._has_rung = True
         if self._updating is None or self._updating.done():
             self._updating = report_errors(asyncio.create_task(self._update_while_rung()))
@@ -161,23 +161,23 @@ class Meter:
             await self._update()
 
     async def _update(self) -> None:
-        for task, account in list(self._followed.items()):
-            await account.update()
+        for task, tally in list(self._followed.items()):
+            await tally.update()
             self._write_gate()
             if task not in self._followed:
                 continue
-            total = account.total
+            total = tally.total
             has_changed = total != self._reported[task]
             self._reported[task] = total
-            if task != self.task and not account.has_running_calls:
+            if task != self.task and not tally.has_running_calls:
                 del self._followed[task], self._reported[task]
             if has_changed:
                 self._on_change(task, total)
 
     def _write_gate(self) -> None:
         """If that fails, remove the gate. A proxy without one refuses calls if it is strict."""
-        account = self._followed[self.task]
-        gate = account.build_gate()
+        tally = self._followed[self.task]
+        gate = tally.build_gate()
         if gate == self._gate or self._is_closed:
             return
         draft = self._path.with_suffix(f".{DRAFT}")
@@ -190,7 +190,7 @@ class Meter:
         except OSError as error:
             self._gate = None
             self._remove(GATE_SUFFIX, f".{DRAFT}")
-            account.record_lost_count(error.strerror or "")
+            tally.record_lost_count(error.strerror or "")
 
     def _remove(self, *suffixes: str) -> None:
         for suffix in suffixes:

@@ -10,9 +10,9 @@ from corral.core.wire.costs import TaskCost
 from corral.runner.protocol.messages import PrepareRequest, Progress, RunOutcome, RunResult
 from corral.runner.replies.outcome import add_facts
 from corral.runner.spending import task_totals
-from corral.runner.spending.account import Total
 from corral.runner.spending.counting import Counting, describe_total
-from corral.runner.spending.task_costs import name_account, refuse_uncounted, report_running_cost
+from corral.runner.spending.tally import Total
+from corral.runner.spending.task_costs import name_task, refuse_uncounted, report_running_cost
 from corral.runner.spending.usage import format_usage
 from corral.runner.tasks import report_errors
 
@@ -48,7 +48,7 @@ class RunCount:
         self._counting = counting
         self._request = request
         self._on_progress = on_progress
-        self._account = name_account(request)
+        self._task = name_task(request)
         self._start_micros = 0
         self._is_refused = False
         self._stop: Callable[[], None] = lambda: None
@@ -57,9 +57,9 @@ class RunCount:
 
     async def start(self, stop: Callable[[], None]) -> bool:
         self._stop = stop
-        await self._counting.admit(self._request, self._account)
-        total = await self.meter.start(self._account)
-        self._counting.add_to_conversation(self._request.session, self._account, None)
+        await self._counting.admit(self._request, self._task)
+        total = await self.meter.start(self._task)
+        self._counting.add_to_conversation(self._request.session, self._task, None)
         self._start_micros = total.micros
         self._is_refused = total.must_stop
         reporter = report_running_cost(self._request, self._read_cost, self._on_progress)
@@ -85,7 +85,7 @@ class RunCount:
         session = self._request.session
         if order.clears:
             self._counting.clear_conversation(session)
-        self._counting.add_to_conversation(session, self._account, result.task_cost)
+        self._counting.add_to_conversation(session, self._task, result.task_cost)
         is_asked = order.only_call is not None and order.only_call.command is commands.USAGE
         if not (is_asked and result.outcome == RunOutcome.COMPLETED):
             return result
@@ -99,8 +99,8 @@ class RunCount:
         )
 
     def _read_cost(self) -> TaskCost | None:
-        return describe_total(self._account, self.meter.total)
+        return describe_total(self._task, self.meter.total)
 
-    def _check_total(self, _account: str, total: Total) -> None:
+    def _check_total(self, _task: str, total: Total) -> None:
         if total.must_stop and self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(REPLY_GRACE_S, self._stop)

@@ -20,7 +20,7 @@ CHECK_INTERVAL_S: Final = 1.0
 REPEAT_INTERVAL_S: Final = 3.0  # progress is dropped while no daemon is connected
 
 
-def name_account(request: PrepareRequest) -> str:
+def name_task(request: PrepareRequest) -> str:
     """Return the name under which a request's cost is counted. Its retries have the same."""
     return request.origin.task or request.turn
 

@@ -16,9 +16,9 @@ _MICROS: Final = 1_000_000
 _SUMS: Final[tuple[str, ...]] = ("cost", "unreported", "currency")
 
 
-def read_cost(usage: Mapping[str, Any], account: str) -> TaskCost | None:
-    micros = _read_micros(usage, account)
-    return TaskCost(account, micros) if micros else None
+def read_cost(usage: Mapping[str, Any], task: str) -> TaskCost | None:
+    micros = _read_micros(usage, task)
+    return TaskCost(task, micros) if micros else None
 
 
 def add_report(
@@ -37,18 +37,18 @@ def add_report(
     return _read_sum(usage, "cost") - _read_sum(earlier, "cost")
 
 
-def add_amount(usage: dict[str, Any], account: str, amount: float) -> None:
+def add_amount(usage: dict[str, Any], task: str, amount: float) -> None:
     """Add to a task's total what the agent has reported."""
-    _write_micros(usage, account, _read_micros(usage, account) + round(amount * _MICROS))
+    _write_micros(usage, task, _read_micros(usage, task) + round(amount * _MICROS))
 
 
 def list_tasks(usage: Mapping[str, Any]) -> list[str]:
     return list(as_object(usage.get("tasks")))
 
 
-def add_task(usage: dict[str, Any], account: str) -> None:
+def add_task(usage: dict[str, Any], task: str) -> None:
     """Name a task before its first call, so that its count can be found after a kill."""
-    add_amount(usage, account, 0)
+    add_amount(usage, task, 0)
 
 
 def store_count(usage: dict[str, Any], cost: TaskCost) -> bool:
@@ -74,10 +74,10 @@ def _read_sum(usage: Mapping[str, Any], key: str) -> float:
     return value if isinstance(value, int | float) else 0.0
 
 
-def _read_micros(usage: Mapping[str, Any], account: str) -> int:
-    return read_number(as_object(usage.get("tasks")).get(account), MICROS_MAX)
+def _read_micros(usage: Mapping[str, Any], task: str) -> int:
+    return read_number(as_object(usage.get("tasks")).get(task), MICROS_MAX)
 
 
-def _write_micros(usage: dict[str, Any], account: str, micros: int) -> None:
-    others = [pair for pair in as_object(usage.get("tasks")).items() if pair[0] != account]
-    usage["tasks"] = dict([*others, (account, min(micros, MICROS_MAX))][-TASKS_MAX:])
+def _write_micros(usage: dict[str, Any], task: str, micros: int) -> None:
+    others = [pair for pair in as_object(usage.get("tasks")).items() if pair[0] != task]
+    usage["tasks"] = dict([*others, (task, min(micros, MICROS_MAX))][-TASKS_MAX:])

@@ -22,8 +22,8 @@ from corral.core.wire.costs import TaskCost
 from corral.core.wire.status_facts import Failure
 from corral.runner.network.counting.files import JOURNAL_SUFFIX, Entry, encode_entry
 from corral.runner.network.counting.usage import Usage
-from corral.runner.spending.account import Account, Terms
 from corral.runner.spending.rates import Basis, Price
+from corral.runner.spending.tally import Tally, Terms
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.issue_night import OPEN
 from tests.contract.bridge.ledger.test_absent_agents import SETTLED
@@ -169,9 +169,9 @@ async def test_a_count_under_the_default_cap_with_guesses(roll_back, tmp_path, b
     ]
     journal = tmp_path / f"task{JOURNAL_SUFFIX}"
     journal.write_bytes(b"".join(map(encode_entry, entries)))
-    account = Account(tmp_path / "task", guess, Terms(25_000_000, is_billed=True))
-    await account.update()
-    assert (account.total.micros, account.total.is_guess) == (120, True)
+    tally = Tally(tmp_path / "task", guess, Terms(25_000_000, is_billed=True))
+    await tally.update()
+    assert (tally.total.micros, tally.total.is_guess) == (120, True)
     with journal.open("ab") as file:
         file.write(encode_entry(Entry("unpriced", True, Usage(model="new", output_tokens=3))))
     assert (await roll_back()).totals == {"task": 123}

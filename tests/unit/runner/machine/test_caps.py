@@ -22,7 +22,7 @@ class Caps:
 
     def feed(self, event, on_done=lambda: None):
         if isinstance(event, events.PromptReady):
-            event = event._replace(account=event.request.origin.task)
+            event = event._replace(charged_task=event.request.origin.task)
         super().feed(event, on_done)
 
     def reach_cap(self):

@@ -13,7 +13,7 @@ from corral.core.wire.costs import TaskCost
 from corral.runner.network.counting.files import Entry, encode_entry
 from corral.runner.network.counting.usage import Usage
 from corral.runner.protocol.messages import Forget, Go, Late, Progress, Query, RunState
-from corral.runner.spending import account
+from corral.runner.spending import tally
 from tests.harness.agents.lab import write
 from tests.unit.runner.turns.test_isolation import isolate
 
@@ -207,7 +207,7 @@ async def test_a_count_that_cannot_be_stored_stops_only_a_capped_task(
     def refuse(*_):
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(account, "write_durably", refuse)
+    monkeypatch.setattr(tally, "write_durably", refuse)
     await model.start_runner(**settings)
     stopped = await runner.run(step + FOREVER)
     assert stopped.failure.kind == "uncounted"

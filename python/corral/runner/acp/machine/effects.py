@@ -577,20 +577,20 @@ PoolEffect = (
 class ChargeTask(NamedTuple):
     """Count the agent's model calls for this task from now on."""
 
-    account: str
+    task: str
 
 
 class ReserveCapNotice(NamedTuple):
     """Store the notice that a task is stopped at its cost cap, in case the runner is killed."""
 
-    account: str
+    task: str
     items: Sequence[Item]  # its work
 
 
 class PostCapNotice(NamedTuple):
     """Post that notice, now that the task's work is stopped."""
 
-    account: str
+    task: str
     items: Sequence[Item]
 
 

@@ -99,7 +99,7 @@ class PromptReady(NamedTuple):
     is_command: bool = False
     has_other_processes: bool = False
     signs: Sequence[Sign] = ()  # of a goal that it sets or clears
-    account: str = ""  # see `Origin.account`
+    charged_task: str = ""  # as in `Origin`
 
 
 class PromptSent(Fieldless):
@@ -430,13 +430,13 @@ class ItemsEnded(NamedTuple):
 class CapReached(NamedTuple):
     """A task has reached its cost cap, or its cost can no longer be counted."""
 
-    account: str
+    task: str
 
 
 class CapLifted(NamedTuple):
     """A capped task may spend again, as after a person's retry."""
 
-    account: str
+    task: str
 
 
 class CapsChecked(Fieldless):
@@ -446,7 +446,7 @@ class CapsChecked(Fieldless):
 class TurnCapped(NamedTuple):
     """A request's turn was cancelled at its task's cost cap, and will end with that notice."""
 
-    account: str
+    task: str
 
 
 # ------------------------------------------------------------ closing

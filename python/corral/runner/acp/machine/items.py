@@ -27,11 +27,11 @@ class Origin:
     asked_ms: int = 0
     task: str = ""  # see `Chat.task`
     request: PrepareRequest | None = None
-    account: str = ""  # the name under which its cost is counted, also if it has no `task`
+    charged_task: str = ""  # its `task`, or its turn if the producer has named none
 
     def belongs_to(self, task: str) -> bool:
         """Whether this prompt is the request named `task`, or a retry. "" matches nothing."""
-        return bool(task) and task in (self.task, self.account)
+        return bool(task) and task in (self.task, self.charged_task)
 
     def shares_task(self, other: Origin) -> bool:
         """Whether two prompts are the same, or are attempts at the same named request.

@@ -126,8 +126,8 @@ def post_failure(state: State, event: events.FailureExplained) -> None:
     """
     failure = event.notice.failure
     if state.is_capped(state.cause):  # the proxy has refused its call, and the agent blames that
-        if not state.is_claimed and state.take_untold_cap(state.cause.account):
-            state.emit(effects.PostCapNotice(state.cause.account, ()))
+        if not state.is_claimed and state.take_untold_cap(state.cause.charged_task):
+            state.emit(effects.PostCapNotice(state.cause.charged_task, ()))
         return
     if state.request.is_running:
         state.held_notice = event.notice

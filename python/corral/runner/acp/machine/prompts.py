@@ -66,7 +66,7 @@ def begin_prompt(state: State, event: events.PromptReady) -> None:
         commands.scan(state, 0.0, adopts=True)
     inventory.items = inventory.lasting
     state.prompt_origin = Origin(
-        request.sender, state.now.wall_ms, request.origin.task, request, event.account
+        request.sender, state.now.wall_ms, request.origin.task, request, event.charged_task
     )
     state.request.origin = state.prompt_origin
     if not has_older_work:

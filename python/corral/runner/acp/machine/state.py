@@ -321,9 +321,9 @@ class State:
     # Work that was asked for by this Unix time, as before a `!new`, gets a notice and no report.
     retired_ms: int = 0
 
-    # The account that is charged for the agent's model calls.
+    # The task that is charged for the agent's model calls.
     payer: str = ""
-    # The accounts that may spend no more, and those among them whose stop has had no notice.
+    # The tasks that may spend no more, and those among them whose stop has had no notice.
     capped: set[str] = field(default_factory=set)
     untold_caps: list[str] = field(default_factory=list)
 
@@ -342,17 +342,17 @@ class State:
 
     def is_capped(self, origin: Origin) -> bool:
         """Whether this request's task has reached its cost cap."""
-        return origin.account in self.capped
+        return origin.charged_task in self.capped
 
     def is_stopped_at_cap(self, origin: Origin) -> bool:
         """Whether this request's task has reached its cost cap, and its stop has begun."""
-        return self.is_capped(origin) and origin.account not in self.untold_caps
+        return self.is_capped(origin) and origin.charged_task not in self.untold_caps
 
-    def take_untold_cap(self, account: str) -> bool:
+    def take_untold_cap(self, task: str) -> bool:
         """Return whether this task's stop at its cap lacks a notice. The caller gives it one."""
-        is_untold = account in self.untold_caps
+        is_untold = task in self.untold_caps
         if is_untold:
-            self.untold_caps.remove(account)
+            self.untold_caps.remove(task)
         return is_untold
 
     @property

@@ -63,7 +63,7 @@ class Counter:
             gate = await self._wait_at_gate()
             if gate is None or request.is_read_only:
                 return None
-            return self._start(gate.account, request, api_url)
+            return self._start(gate.task, request, api_url)
         except CallRefusedError:
             await asyncio.sleep(REFUSAL_DELAY_S)
             raise
@@ -80,17 +80,17 @@ class Counter:
         os.close(bell)
         return True
 
-    def report_failure(self, account: str, error: OSError) -> None:
-        self.ring(f"{account} {error.strerror}")
+    def report_failure(self, task: str, error: OSError) -> None:
+        self.ring(f"{task} {error.strerror}")
 
-    def locate_journal(self, account: str) -> str:
-        return f"{self._folder}/{account}{JOURNAL_SUFFIX}"
+    def locate_journal(self, task: str) -> str:
+        return f"{self._folder}/{task}{JOURNAL_SUFFIX}"
 
-    def _start(self, account: str, request: ModelRequest, api_url: str) -> Call | None:
+    def _start(self, task: str, request: ModelRequest, api_url: str) -> Call | None:
         try:
-            return Call(self, account, request, api_url)
+            return Call(self, task, request, api_url)
         except OSError as error:
-            self.report_failure(account, error)
+            self.report_failure(task, error)
             if self.is_strict:
                 reason = f"the count of this call cannot be stored ({error.strerror})"
                 raise CallRefusedError(reason) from None
@@ -125,9 +125,7 @@ class Counter:
 
     def _count_unpriced(self, gate: Gate) -> int:
         try:
-            entries = parse_entries(
-                _read_from(self.locate_journal(gate.account), gate.priced_bytes)
-            )
+            entries = parse_entries(_read_from(self.locate_journal(gate.task), gate.priced_bytes))
         except OSError:  # the call's own entry fails too, and that is reported
             return 0
         return len({entry.call for entry in entries} - self.running)
@@ -136,10 +134,10 @@ class Counter:
 class Call:
     """One model call. It must be closed. Only its creation raises `OSError`."""
 
-    def __init__(self, counter: Counter, account: str, request: ModelRequest, api_url: str) -> None:
+    def __init__(self, counter: Counter, task: str, request: ModelRequest, api_url: str) -> None:
         self._id = os.urandom(8).hex()
         self._counter = counter
-        self._account = account
+        self._task = task
         self._request = request
         self._api_url = api_url
         self._reader = ResponseReader()
@@ -149,7 +147,7 @@ class Call:
         self._is_paid = request.is_paid
         self._guess = request.estimate_usage()._replace(api_url=api_url)
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
-        self._journal = os.open(counter.locate_journal(account), flags, 0o600)
+        self._journal = os.open(counter.locate_journal(task), flags, 0o600)
         try:
             fcntl.flock(self._journal, fcntl.LOCK_SH)
             if self._is_paid:
@@ -246,7 +244,7 @@ class Call:
         try:
             self._append(*entries)
         except OSError as error:
-            self._counter.report_failure(self._account, error)
+            self._counter.report_failure(self._task, error)
 
     def _append(self, *entries: Entry) -> None:
         """A write survives any kill. The runner flushes it to disk, so that no token waits."""

@@ -1,7 +1,7 @@
 """The files that the runner shares with its proxies. They are in one folder that no sandbox sees.
 
-    <account>.calls   A task's journal. Proxies append an `Entry` whenever they know more of a call.
-    <account>.total   What the runner has priced of that journal.
+    <task>.calls      A task's journal. Proxies append an `Entry` whenever they know more of a call.
+    <task>.total      What the runner has priced of that journal.
     <meter>.gate      A `Gate`: the task that a proxy charges now, and whether it may spend.
     <meter>.bell      A FIFO on which a proxy wakes the runner. It has no reader once that is dead.
 
@@ -26,7 +26,7 @@ _AMOUNTS: Final = ("stated_micros", "fee_micros")
 class Gate(NamedTuple):
     """The runner's instructions to a proxy."""
 
-    account: str
+    task: str
     refusal: str = ""  # why no call may be made
     priced_bytes: int = 0  # of the journal
     unpriced_max: int | None = None  # a call waits while more finished calls are not priced

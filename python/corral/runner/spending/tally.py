@@ -81,7 +81,7 @@ class _State:
     charged: dict[str, int] = field(default_factory=dict)
 
 
-class Account:
+class Tally:
     """The cost of one task. `path` lacks the suffix. No method raises `OSError`."""
 
     def __init__(self, path: Path, price: PriceFunction, terms: Terms) -> None:
