@@ -14,6 +14,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ProcessPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 from corral.core.clock import wall_ms
@@ -66,19 +67,17 @@ def store_records(directory, forge, count, address):
     route = build_routes({"shop": plan}, {"T": forge.token})["shop"]
     first = forge.pulls[earlier].number
     poll_request = PollRequest(route, [PollTarget(first, None, ReadDepth.ALL)], requests_max=100)
-    snapshot = (
-        asyncio.run(run_poll(poll_request))
-        .snapshots[first]
-        ._replace(base_commit=forge.read_branch("main"))
+    snapshot = replace(
+        asyncio.run(run_poll(poll_request)).snapshots[first], base_commit=forge.read_branch("main")
     )
     store = RecordStore(directory, spool=None)
     for one in forge.pulls[earlier:]:
-        pull = snapshot.status.pull._replace(
-            number=one.number, branch=one.branch, updated=one.updated
+        pull = replace(
+            snapshot.status.pull, number=one.number, branch=one.branch, updated=one.updated
         )
-        seen = snapshot._replace(status=snapshot.status._replace(pull=pull))
+        seen = replace(snapshot, status=replace(snapshot.status, pull=pull))
         record = PullRecord("shop", forge.repository, one.number, one.branch, pull.url, address, 0)
-        record = record._replace(skips_past=True, read_ms=wall_ms())
+        record = replace(record, skips_past=True, read_ms=wall_ms())
         store.save(event_rules.apply_snapshot(record, seen, wall_ms() - 86_400_000))
     return plan
 

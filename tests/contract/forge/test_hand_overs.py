@@ -10,6 +10,7 @@ from corral.core.errors import UsageError
 from corral.core.wire.issues import Assignment
 from corral.runner.forge import conversations
 from corral.runner.forge.api.forges import open_forge
+from corral.runner.forge.child_messages import IssueQuery
 from corral.runner.forge.commands import command_handlers
 from corral.runner.forge.commands.command_requests import parse_command_request
 from corral.runner.issues import lookup_main
@@ -59,7 +60,8 @@ class Task:
 
     def hand_over(self, **fields):
         self.wait()
-        (facts,) = asyncio.run(lookup_main.read_issues(self._base, {self.number: []}, 60))
+        query = IssueQuery(self._base, {self.number: []}, 60)
+        (facts,) = asyncio.run(lookup_main.read_issues(query))
         digest = "" if facts.is_by_writer else facts.digest
         fields = {"digest": digest, "handed_over_s": facts.forge_time_s, "starts": True} | fields
         assignment = Assignment(project="shop", repository="r", number=self.number, **fields)

@@ -6,15 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from corral.core import codec
 from corral.core.clock import wall_ms
 from corral.core.wire.issues import decode_label_event
 from corral.local.servers.wait import until
 from corral.runner.follow import poll_failures
 from corral.runner.follow.labels import poll_main, poller
-from corral.runner.follow.labels.rules import LabelRecord
-from corral.runner.follow.poll_messages import parse_poll_request
+from corral.runner.follow.poll_messages import LabelRequest
 from corral.runner.follow.request_budget import RequestBudgets
-from corral.runner.forge import named_json
 from tests.contract.forge.test_forge_facts import GITHUB, GITLAB, gitea, on, on_all, server
 from tests.harness.forge.mocks import Response
 
@@ -37,6 +36,7 @@ class Watch:
         self.texts = []
         self._events = []
         route = {name: getattr(server, name) for name in ("kind", "url", "repository", "token")}
+        route |= {"branch": "", "journal": ""}
         self.route = route | {"variable": "SHOP_TOKEN", "base": "", "secrets": []}
         server.has_real_times = True
         server.page_size = 100  # the response cache relies on the size that it asks for
@@ -54,9 +54,8 @@ class Watch:
         return self._events
 
     async def read_output(self, _command, _environment, _confinement, question):
-        request, record = json.loads(question)
-        record = named_json.decode(LabelRecord, record)
-        return json.dumps(await poll_main.run_poll(parse_poll_request(request), record))
+        request = codec.convert(json.loads(question), LabelRequest)
+        return codec.encode(await poll_main.run_poll(request))
 
     def new_id(self):
         return "turn"

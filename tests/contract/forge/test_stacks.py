@@ -1,6 +1,7 @@
 """A stacked pull request that is merged after its parent, on Gitea and on the mocks."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -43,7 +44,7 @@ def hear(agent, number):
     target = PollTarget(number, None, ReadDepth.ALL)
     request = PollRequest(route, [target], 100, 0, uses_list=False, may_fix=False)
     snapshot = asyncio.run(run_poll(request)).snapshots[number]
-    record = RECORD._replace(snapshot=snapshot)
+    record = replace(RECORD, snapshot=snapshot)
     conditions = event_rules.list_conditions(snapshot)
     notice = texts.format_notice(record, snapshot, event_rules.PendingEvent(conditions))
     return notice, event_rules.needs_person(record, conditions)

@@ -5,13 +5,14 @@ to drop the agent's later work, and a turn would then bring that work back.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from corral.runner.follow.records import FORGE_LAG_MS, PullRecord
 
 
 def record_push(record: PullRecord, commit: str) -> PullRecord:
     """Return the record after a push of Corral's has left the branch at this commit."""
-    return record._replace(own_commit=commit, is_own_commit_replaced=False, is_moved_back=False)
+    return replace(record, own_commit=commit, is_own_commit_replaced=False, is_moved_back=False)
 
 
 def record_head(record: PullRecord, head: str, pushed: Sequence[str], now_ms: int) -> PullRecord:
@@ -21,7 +22,7 @@ def record_head(record: PullRecord, head: str, pushed: Sequence[str], now_ms: in
     """
     previous = record.snapshot.status.commit if record.snapshot else ""
     if not record.own_commit and previous in pushed:  # release 0.10 stores none
-        record = record._replace(own_commit=previous)
+        record = replace(record, own_commit=previous)
     later = pushed
     if record.own_commit in pushed:
         later = pushed[pushed.index(record.own_commit) + 1 :]
@@ -29,15 +30,15 @@ def record_head(record: PullRecord, head: str, pushed: Sequence[str], now_ms: in
         return record_push(record, head)
     if head not in pushed:
         is_replaced = record.is_own_commit_replaced or previous == record.own_commit
-        return record._replace(is_own_commit_replaced=is_replaced, is_moved_back=False)
+        return replace(record, is_own_commit_replaced=is_replaced, is_moved_back=False)
     if is_at_own_commit(record, head):
-        return record._replace(is_moved_back=False)
+        return replace(record, is_moved_back=False)
     may_lag_behind_push = head == previous and now_ms - record.changed_ms < FORGE_LAG_MS
     if record.is_moved_back or may_lag_behind_push:
         return record
     # This commit's problems are news again, even if no poll has seen the one that was dropped.
     reported = [condition for condition in record.reported if not condition.endswith(f":{head}")]
-    return record._replace(is_moved_back=True, reported=reported)
+    return replace(record, is_moved_back=True, reported=reported)
 
 
 def is_at_own_commit(record: PullRecord, head: str) -> bool:

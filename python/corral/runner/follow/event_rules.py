@@ -16,6 +16,7 @@ are compared and no feed is read, only what is still true matters after downtime
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -148,7 +149,8 @@ def apply_snapshot(record: PullRecord, snapshot: Snapshot, now_ms: int) -> PullR
     if status.has_conflict is None:
         conflict_unknown_since_ms = record.conflict_unknown_since_ms or now_ms
     has_changed = record.snapshot is None or _fingerprint(record.snapshot) != _fingerprint(snapshot)
-    return record._replace(
+    return replace(
+        record,
         snapshot=snapshot,
         conflict_unknown_since_ms=conflict_unknown_since_ms,
         reported=reported,

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -107,7 +108,7 @@ class Follower:
         self._tracker.catch_up_all(self._channels, adopts_old_journals=bool(self._pollers))
         for record in list(self._store.records.values()):
             if record.project not in self._pollers and not record.skips_past:
-                self._save(record._replace(skips_past=True))
+                self._save(replace(record, skips_past=True))
         for poller in self._pollers.values():
             self._tasks.append(report_errors(asyncio.create_task(poller.keep_polling())))
         self._tasks.append(report_errors(asyncio.create_task(self._keep_records_current())))
@@ -285,7 +286,8 @@ class Follower:
             if not has_pushed and record.number != followed_up:
                 continue
             micros = max(record.task_costs.get(cost.task, 0), cost.micros)
-            updated = record._replace(
+            updated = replace(
+                record,
                 task_costs={**record.task_costs, cost.task: micros},
                 has_unpriced_cost=record.has_unpriced_cost or cost.has_unpriced,
                 has_guessed_cost=record.has_guessed_cost or cost.is_guess,
@@ -300,7 +302,7 @@ class Follower:
         """
         for record in list(self._store.records.values()):
             if record.held_until_ms and record.held_by == task:
-                self._save(record._replace(held_until_ms=0, held_by=""))
+                self._save(replace(record, held_until_ms=0, held_by=""))
                 self._poll_soon(record.project)
 
     def end_following(self, sender: bytes, channels: Sequence[bytes]) -> None:
@@ -308,7 +310,7 @@ class Follower:
         for record in list(self._store.records.values()):
             address = record.address
             if os.fsencode(address.sender) == sender and os.fsencode(address.channel) in channels:
-                self._save(record._replace(has_lost_access=True))
+                self._save(replace(record, has_lost_access=True))
 
     async def list_pulls(self, home: str, room: str) -> list[Entry]:
         """Return a chat's open pull requests for `!pulls`, those that need the person first.
@@ -351,7 +353,7 @@ class Follower:
                 self._tracker.resume_reopened(channel, branch, status.pull.number)
         for record in list(self._store.records.values()):
             if record.is_closed and record.project == project and record.number in numbers:
-                self._save(record._replace(changed_ms=wall_ms()))
+                self._save(replace(record, changed_ms=wall_ms()))
                 self._poll_soon(project)
 
     def _record_reply(
@@ -363,13 +365,14 @@ class Follower:
         last line tells the chat.
         """
         if shown:
-            record = record._replace(
-                shown_comments=list(dict.fromkeys([*record.shown_comments, *shown]))[-SHOWN_MAX:]
+            record = replace(
+                record,
+                shown_comments=list(dict.fromkeys([*record.shown_comments, *shown]))[-SHOWN_MAX:],
             )
         status = statuses.get(record.branch)
         success = event_rules.name_passed_condition(status) if status else ""
         if success and success not in record.reported:
-            record = record._replace(reported=[*record.reported, success])
+            record = replace(record, reported=[*record.reported, success])
         self._save(record)
 
     def _hold_for_retry(self, record: PullRecord, channel: Channel, result: RunResult) -> None:
@@ -383,7 +386,7 @@ class Follower:
         will_be_retried = retry_ms - wall_ms() <= RESET_WAIT_MAX_MS
         if will_be_retried:
             until_ms = retry_ms + RETRY_WAIT_MS
-            self._save(record._replace(held_until_ms=until_ms, held_by=address.task))
+            self._save(replace(record, held_until_ms=until_ms, held_by=address.task))
 
     def _save(self, record: PullRecord) -> None:
         """Store the pull request's record, and ignore a failure to write it."""

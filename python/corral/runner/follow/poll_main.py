@@ -8,30 +8,28 @@ forge's or the network's, and the poll ends. Otherwise it concerns only that one
 """
 
 import asyncio
-import json
-import sys
 from collections.abc import Awaitable
+from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
+from corral.core import codec
 from corral.core.clock import mono_s, wall_ms
 from corral.runner.follow.poll_messages import (
     PollRequest,
     PollResult,
     PollTarget,
-    parse_poll_request,
 )
 from corral.runner.follow.quotas import update_quotas
 from corral.runner.follow.snapshots import ReadDepth, Snapshot, add_reviews
-from corral.runner.forge import named_json
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import SHAPE_ERRORS, ForgeError
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.api.response_cache import ResponseCache
+from corral.runner.forge.child_messages import serve_request
 from corral.runner.forge.commands import stacks
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.routes import hide_token
 from corral.runner.forge.statuses import fact_readers
 from corral.runner.forge.statuses.status import (
     ChecksResult,
@@ -77,10 +75,7 @@ _REVIEW_FIELDS: Final = (
 
 
 def main() -> None:
-    """Read a `PollRequest` from stdin, poll the forge, and print the `PollResult` as JSON."""
-    request = parse_poll_request(json.load(sys.stdin))
-    result = asyncio.run(run_poll(request))
-    sys.stdout.buffer.write(hide_token(request.route, json.dumps(result).encode()))
+    serve_request(PollRequest, run_poll)
 
 
 async def run_poll(request: PollRequest) -> PollResult:
@@ -294,7 +289,7 @@ class _Poll:
         pull = await self._forge.read_pull_state(target.number)
         if pull is None:
             return None
-        pull = pull._replace(body="")
+        pull = replace(pull, body="")
         if pull.state != "open":
             self._checked.append(target.number)  # it has nothing more to read
             if pull.state == "merged":
@@ -305,20 +300,20 @@ class _Poll:
         if target.depth < ReadDepth.ALL and _is_same_status(target.snapshot, snapshot):
             return snapshot
         pull = await self._forge.add_scheduled_merge(pull)
-        return snapshot._replace(status=snapshot.status._replace(pull=pull))
+        return replace(snapshot, status=replace(snapshot.status, pull=pull))
 
     async def _read_merged(self, pull: Pull) -> Snapshot:
         """Read where a merge has taken the work. If the forge refuses, only the base is known."""
         snapshot = Snapshot(Status(pull.head, pull), is_stacked=True)
         try:
             if await stacks.is_main_branch(self._forge, pull.base):
-                return snapshot._replace(is_stacked=False)
+                return replace(snapshot, is_stacked=False)
             path = await stacks.trace_merge(self._forge, pull)
         except ForgeError as error:
             if not error.is_refusal:
                 raise
             return snapshot
-        return snapshot._replace(lacking_base=path.lacking)
+        return replace(snapshot, lacking_base=path.lacking)
 
     async def _read_open(self, target: PollTarget, pull: Pull) -> Snapshot:
         """Read an open pull request's status and reviews.
@@ -333,25 +328,25 @@ class _Poll:
             facts = facts._replace(commit=await forge.read_branch(pull.branch) or pull.head)
             reread_ms = _choose_reread_ms(snapshot, pull, forge.update_throttle_s)
             facts, reviews_error = await self._read_reviews(facts)
-            snapshot = snapshot._replace(reread_ms=reread_ms, reviews_error=reviews_error)
+            snapshot = replace(snapshot, reread_ms=reread_ms, reviews_error=reviews_error)
         reads_checks = depth >= ReadDepth.CHECKS and not self._may_postpone_checks(target, facts)
         if reads_checks:
             facts = await self._read_if_allowed(fact_readers.add_checks(forge, facts), facts)
         if depth >= ReadDepth.CHECKS:
             self._checked.append(target.number)
-            snapshot = snapshot._replace(has_postponed_checks=not reads_checks)
+            snapshot = replace(snapshot, has_postponed_checks=not reads_checks)
         status = make_status(facts)
         if not reads_checks:
             status = _copy_fields(snapshot.status, status, (*_CHECK_FIELDS, "caveat"))
         else:
-            snapshot = snapshot._replace(fails_on_base=await self._fails_on_base(pull, facts))
+            snapshot = replace(snapshot, fails_on_base=await self._fails_on_base(pull, facts))
         if facts.comments is None:
             status = _copy_fields(snapshot.status, status, _REVIEW_FIELDS)
         else:
             has_reviews = any(one.verdict or one.addresses_corral for one in facts.comments)
             own_login = await forge.read_own_login() if has_reviews else ""
             snapshot = add_reviews(snapshot, facts, own_login)
-        return snapshot._replace(status=status, base_commit=self._bases.get(pull.base, ""))
+        return replace(snapshot, status=status, base_commit=self._bases.get(pull.base, ""))
 
     def _may_postpone_checks(self, target: PollTarget, facts: Facts) -> bool:
         """Whether to save the requests for a changed pull request's checks, because few are left.
@@ -417,10 +412,10 @@ class _Poll:
 
 def _validate(snapshot: Snapshot) -> Snapshot:
     """Return the snapshot, or raise one of `SHAPE_ERRORS` if the runner could not store it."""
-    text = json.dumps(snapshot)
+    text = codec.encode(snapshot)
     if len(text) > SNAPSHOT_MAX_BYTES:
         raise ValueError("the snapshot is too large")
-    return named_json.decode(Snapshot, json.loads(text))
+    return codec.convert(codec.parse(text), Snapshot)
 
 
 def _is_outage_with_wait(error: Exception) -> bool:
@@ -477,9 +472,9 @@ def _choose_reread_ms(snapshot: Snapshot, pull: Pull, throttle_s: int) -> int:
 
 def _is_same_status(earlier: Snapshot | None, snapshot: Snapshot) -> bool:
     """Whether a reading has found the status of the previous one. The poller adds `is_ours`."""
-    return earlier is not None and earlier.status._replace(is_ours=None) == snapshot.status
+    return earlier is not None and replace(earlier.status, is_ours=None) == snapshot.status
 
 
 def _copy_fields(earlier: Status, status: Status, names: tuple[str, ...]) -> Status:
     """Return `status` with the named fields taken from `earlier`."""
-    return status._replace(**{name: getattr(earlier, name) for name in names})
+    return replace(status, **{name: getattr(earlier, name) for name in names})

@@ -1,13 +1,11 @@
-"""The input and output of the child process that polls a repository. No I/O.
-
-Both travel as JSON arrays, in the order of their fields.
-"""
+"""The input and output of the child process that polls a repository. No I/O."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from corral.runner.follow.labels.rules import LabelRecord
 from corral.runner.follow.quotas import Quota
-from corral.runner.follow.snapshots import ReadDepth, Snapshot, parse_snapshot
+from corral.runner.follow.snapshots import ReadDepth, Snapshot
 from corral.runner.forge.api.rate_limits import RateLimit
 from corral.runner.protocol.forge_route import ForgeRoute
 
@@ -56,24 +54,12 @@ class PollResult(NamedTuple):
         return bool(self.wait_s) and not (self.is_complete or self.error)
 
 
-def parse_poll_request(values: Sequence[Any]) -> PollRequest:
-    """Read a poll's instructions from their JSON array."""
-    route, rows, *others = values
-    targets = [
-        PollTarget(number, parse_snapshot(snapshot) if snapshot else None, ReadDepth(depth), *rest)
-        for number, snapshot, depth, *rest in rows
-    ]
-    request = PollRequest(route, targets, *others)
-    return request._replace(quotas={name: Quota(*row) for name, row in request.quotas.items()})
+class LabelRequest(NamedTuple):
+    """The instructions for one poll of labelled issues. `poll` has no targets."""
 
+    poll: PollRequest
+    record: LabelRecord
 
-def parse_poll_result(values: Sequence[Any]) -> PollResult:
-    """Read a poll's result from its JSON array. Raises `TypeError` or `ValueError` if malformed."""
-    rows, *others = values
-    snapshots = {
-        int(number): parse_snapshot(snapshot) if snapshot else None
-        for number, snapshot in rows.items()
-    }
-    result = PollResult(snapshots, *others)
-    result = result._replace(errors={int(number): text for number, text in result.errors.items()})
-    return result._replace(limits={name: RateLimit(*row) for name, row in result.limits.items()})
+    @property
+    def route(self) -> ForgeRoute:
+        return self.poll.route

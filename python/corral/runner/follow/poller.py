@@ -2,10 +2,9 @@
 
 import asyncio
 import contextlib
-import json
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -18,20 +17,18 @@ from corral.runner.follow.poll_messages import (
     PollRequest,
     PollResult,
     PollTarget,
-    parse_poll_result,
 )
 from corral.runner.follow.record_store import RecordStore
 from corral.runner.follow.records import PullRecord
 from corral.runner.follow.request_budget import RequestBudgets
 from corral.runner.follow.snapshots import ReadDepth, Snapshot
+from corral.runner.forge.child_calls import ChildFailure, call_child
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.setup.writer_access import REMEDY
 from corral.runner.forge.statuses.status import ChecksResult
-from corral.runner.projects.repositories.git import CommandError, Git
+from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.plan import AcpPlan
-from corral.runner.python_command import build_python_command
-from corral.runner.sandbox.confinement import OUTSIDE
 
 QUIET_INTERVAL_S = 60.0
 ACTIVE_INTERVAL_S = 30.0
@@ -274,20 +271,11 @@ class Poller:
         )
 
     async def _run_child(self, request: PollRequest) -> PollResult:
-        """Run one poll in a child process, and note its cost and any rate limit or refusal.
-
-        If the child fails, the result is empty and counts as having used all allowed requests.
-        """
-        command = build_python_command(f"{__package__}.poll_main")
-        try:
-            async with asyncio.timeout(CHILD_TIMEOUT_S):
-                question = json.dumps(request).encode()
-                output = await self._context.git.read_output(command, {}, OUTSIDE, question)
-            result = parse_poll_result(json.loads(output))
-        except (CommandError, OSError, TypeError, ValueError) as error:
-            reason = f"the polling process has failed: {type(error).__name__}"
-            result = PollResult(requests=request.requests_max, error=reason)
-            self._context.budgets.empty_quotas(request.route)
+        """Run one poll in a child process, and note its cost and any rate limit or refusal."""
+        module = f"{__package__}.poll_main"
+        result = await call_child(self._context.git, module, request, PollResult, CHILD_TIMEOUT_S)
+        if isinstance(result, ChildFailure):
+            result = charge_failure(self._context.budgets, request, result)
         self._context.budgets.spend(request.route, result.requests, result.limits, result.wait_s)
         self._list_requests = result.list_requests or self._list_requests
         self._failures.record_poll(result)
@@ -315,12 +303,12 @@ class Poller:
                     self._store.remove(record)
                     continue
                 if record.number in result.checked:
-                    record = record._replace(read_ms=now_ms)
+                    record = replace(record, read_ms=now_ms)
                 updated = self._apply_snapshot(record, snapshot, now_ms)
                 if record.number not in result.errors:
-                    updated = updated._replace(is_reported_unreadable=False)
+                    updated = replace(updated, is_reported_unreadable=False)
                 elif record.skips_past and snapshot.status.is_open:  # part of its past is unread
-                    updated = updated._replace(skips_past=True)
+                    updated = replace(updated, skips_past=True)
                 self._store.save(updated)
                 keys.append(record.key)
         return keys
@@ -346,7 +334,7 @@ class Poller:
         pushed = home_branches.list_pushed(self._context.homes / record.address.home, record.branch)
         record = branch_moves.record_head(record, head, pushed, now_ms)
         is_ours = head in pushed and branch_moves.is_at_own_commit(record, head)
-        snapshot = snapshot._replace(status=snapshot.status._replace(is_ours=is_ours))
+        snapshot = replace(snapshot, status=replace(snapshot.status, is_ours=is_ours))
         return event_rules.apply_snapshot(record, snapshot, now_ms)
 
     async def _report_due_events(self, key: str) -> None:
@@ -368,6 +356,15 @@ class Poller:
             except OSError as error:
                 _log.warning("pull_event_not_stored", number=record.number, error=error.strerror)
                 return
+
+
+def charge_failure(
+    budgets: RequestBudgets, request: PollRequest, failure: ChildFailure
+) -> PollResult:
+    """Return the result of a failed child, which counts as having used all allowed requests."""
+    budgets.empty_quotas(request.route)
+    error = f"the polling process has failed: {failure.error}"
+    return PollResult(requests=request.requests_max, error=error)
 
 
 def _may_reappear(record: PullRecord, now_ms: int) -> bool:

@@ -8,6 +8,7 @@ that has the same turn id, so the daemon drops it.
 import contextlib
 import json
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -93,7 +94,7 @@ class RecordStore:
     def renew(self, record: PullRecord) -> None:
         """Announce a quiet pull request again if that is due, so that the bridge keeps its chat."""
         if record.is_announced and wall_ms() - record.last_event_ms >= RENEWAL_MS:
-            self.announce(record._replace(is_announced=False))
+            self.announce(replace(record, is_announced=False))
 
     def announce(self, record: PullRecord) -> None:
         """Store a pull request's record, and tell the bridge once which chat gets its news.
@@ -104,7 +105,7 @@ class RecordStore:
             self.save(record)
             return
         event = _build_event(record, EventKind.PUSHED, [], rings=False)
-        self._publish(record._replace(is_announced=True), event, QUIET_REPLY)
+        self._publish(replace(record, is_announced=True), event, QUIET_REPLY)
 
     def report(self, record: PullRecord, pending: PendingEvent) -> None:
         """Send a pull request's news as a turn or notice, and mark that news as reported."""
@@ -122,12 +123,12 @@ class RecordStore:
         )
         event = _build_event(record, kind, list(pending.conditions), rings=rings)
         text = texts.format_notice(record, snapshot, pending)
-        record = record._replace(reported=[*record.reported, *pending.conditions])
+        record = replace(record, reported=[*record.reported, *pending.conditions])
         if rings:
-            record = record._replace(last_rung_status=status)
+            record = replace(record, last_rung_status=status)
         if pending.starts_turn:
             turn_events = [*record.turn_events.items(), (event.id, pending.conditions)]
-            record = record._replace(turn_events=dict(turn_events[-TURN_EVENTS_MAX:]))
+            record = replace(record, turn_events=dict(turn_events[-TURN_EVENTS_MAX:]))
         self._publish(record, event, text)
 
     def report_unreadable(self, record: PullRecord, error: str) -> None:
@@ -136,7 +137,7 @@ class RecordStore:
             return
         event = _build_event(record, EventKind.NOTICE, ["unreadable"], rings=True)
         text = texts.format_unreadable(record, error)
-        self._publish(record._replace(is_reported_unreadable=True), event, text)
+        self._publish(replace(record, is_reported_unreadable=True), event, text)
 
     def _is_routine_read(self, record: PullRecord) -> bool:
         """Whether only the time of the last read has changed, so that no write is needed.
@@ -148,7 +149,7 @@ class RecordStore:
             return False
         if known.is_long_closed != record.is_long_closed:
             return False
-        return known._replace(read_ms=record.read_ms) == record
+        return replace(known, read_ms=record.read_ms) == record
 
     def _publish(self, record: PullRecord, event: PullEvent, text: str) -> None:
         """Store the record with the event in its `outgoing`, and then try to send the event."""
@@ -167,8 +168,11 @@ class RecordStore:
         )
         outgoing = [*record.outgoing, messages.encode_event(late).decode()]
         record = self.save(
-            record._replace(
-                event_count=record.event_count + 1, last_event_ms=wall_ms(), outgoing=outgoing
+            replace(
+                record,
+                event_count=record.event_count + 1,
+                last_event_ms=wall_ms(),
+                outgoing=outgoing,
             )
         )
         _log.info("pull_event", number=record.number, kind=event.kind, turn_id=late.turn)
@@ -186,7 +190,7 @@ class RecordStore:
         if ENDED in record.reported and not record.is_closed:
             self.remove(record)
         else:
-            self.save(record._replace(outgoing=[]) if record.outgoing else record)
+            self.save(replace(record, outgoing=[]) if record.outgoing else record)
 
     def _load(self, path: Path) -> None:
         """Read one record's file into memory. An unreadable file is an alert, and left in place."""
@@ -217,7 +221,7 @@ def _drop_turns(record: PullRecord) -> PullRecord:
         if event not in record.started_events:
             released.update(conditions)
     reported = [condition for condition in record.reported if condition not in released]
-    return record._replace(reported=reported, turn_events={}, started_events=())
+    return replace(record, reported=reported, turn_events={}, started_events=())
 
 
 def _build_event(

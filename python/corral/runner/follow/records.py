@@ -1,11 +1,12 @@
 """The stored record of a followed pull request, and its JSON form. No I/O."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
 
+from corral.core import codec
 from corral.core.ids import hex_id
 from corral.runner.follow.snapshots import Review, Snapshot, name_fields_of_0_10, parse_time_ms
-from corral.runner.forge import named_json
 
 REOPENING_WAIT_MS: Final = 30 * 86_400_000  # a closed pull request is polled for this long
 RETENTION_MS: Final = 90 * 86_400_000  # a record that is not polled is deleted after this long
@@ -35,7 +36,8 @@ _KINDS_OF_0_10: Final = (
 )
 
 
-class Address(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Address:
     """Where a pull request's news goes: the chat and sender of the request that last pushed it."""
 
     home: str
@@ -47,14 +49,15 @@ class Address(NamedTuple):
     client: str = ""
     room: str = ""
     is_from_person: bool = False  # not from a schedule or webhook, so follow-up turns may start
-    audience: Sequence[str] = ()  # see `core.wire.pulls.PullEvent`
+    audience: tuple[str, ...] = ()  # see `core.wire.pulls.PullEvent`
 
     def to_json(self) -> dict[str, Any]:
         """Return the address in its stored form, which `parse_address` reads."""
-        return _write_fields(self._asdict())
+        return _write_fields(codec.to_json(self))
 
 
-class PullRecord(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class PullRecord:
     """Everything that Corral stores about one followed pull request.
 
     That is its identity, the chat that gets its events, its state at the last poll, and what has
@@ -74,7 +77,9 @@ class PullRecord(NamedTuple):
     snapshot: Snapshot | None = None  # None until the first poll
     read_ms: int = 0  # when the snapshot's checks were read
     conflict_unknown_since_ms: int = 0  # 0 once the forge says whether it conflicts
-    first_seen_ms: Mapping[str, int] = {}  # when each current condition was first seen
+    first_seen_ms: Mapping[str, int] = field(
+        default_factory=dict
+    )  # when each current condition was first seen
 
     # Who has last moved its branch; see `branch_moves`.
     own_commit: str = ""  # the last commit of Corral's that is known to have reached the branch
@@ -94,14 +99,16 @@ class PullRecord(NamedTuple):
     outgoing: Sequence[str] = ()  # events, as `late` frames, that may not be in the spool yet
 
     # Follow-up turns.
-    turn_events: Mapping[str, Sequence[str]] = {}  # the latest turns' conditions, by event id
+    turn_events: Mapping[str, Sequence[str]] = field(
+        default_factory=dict
+    )  # the latest turns' conditions, by event id
     started_events: Sequence[str] = ()  # those of `turn_events` whose turns have started
     turn_count: int = 0  # since a person's request last pushed it
     held_until_ms: int = 0  # events wait until then for the retry of a task that works on it
     held_by: str = ""  # that task
 
     # The totals of the tasks that have pushed it or followed it up, in micros of a US dollar.
-    task_costs: Mapping[str, int] = {}
+    task_costs: Mapping[str, int] = field(default_factory=dict)
     has_unpriced_cost: bool = False  # they leave out calls whose price is unknown
     has_guessed_cost: bool = False  # some calls count at a price that is not their own
 
@@ -149,7 +156,7 @@ class PullRecord(NamedTuple):
 
     def to_json(self) -> dict[str, Any]:
         """Return the record in its stored form, which `parse_record` reads."""
-        stored = _write_fields(named_json.encode(self))
+        stored = _write_fields(codec.to_json(self))
         known = [one for one in self.reported if one.partition(":")[0] in _KINDS_OF_0_10]
         return stored | {
             "address": self.address.to_json(),
@@ -163,13 +170,9 @@ def derive_key(project: str, repository: str, number: int) -> str:
     return hex_id("cowboy/pull/1", project, repository, str(number))
 
 
-def parse_address(fields: Mapping[str, Any]) -> Address:
-    """Read an address from its stored form. Unknown keys, as of a later release, are ignored.
-
-    Raises `TypeError` if it is malformed.
-    """
-    address = Address(**_read_fields(fields, Address._fields))
-    return address._replace(audience=tuple(address.audience))
+def parse_address(stored: Mapping[str, Any]) -> Address | None:
+    """Read an address from its stored form. Return None if it is malformed."""
+    return codec.convert_or_none(_read_fields(stored, Address), Address)
 
 
 def parse_record(fields: Mapping[str, Any]) -> PullRecord:
@@ -177,15 +180,15 @@ def parse_record(fields: Mapping[str, Any]) -> PullRecord:
 
     Raises `LookupError`, `TypeError` or `ValueError` if it is malformed.
     """
-    named = _read_fields(fields, PullRecord._fields)
-    named["address"] = _read_fields(fields["address"], Address._fields)
+    named = _read_fields(fields, PullRecord)
+    named["address"] = _read_fields(fields["address"], Address)
     named["reported"] = [*fields.get("reported", ()), *fields.get("also_reported", ())]
     if fields.get("view"):
         named["snapshot"] = name_fields_of_0_10(fields["view"])
-    record = named_json.decode(PullRecord, named)
+    record = codec.convert(named, PullRecord)
     if fields.get("view") and record.read_ms - record.changed_ms > _QUIET_MAX_OF_0_10_MS:
-        record = record._replace(skips_past=True)  # nobody expects a turn for it any more
-    return record._replace(address=parse_address(fields["address"]))
+        record = replace(record, skips_past=True)  # nobody expects a turn for it any more
+    return record
 
 
 def _write_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
@@ -193,7 +196,7 @@ def _write_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {_STORED_KEYS.get(name, name): value for name, value in fields.items()}
 
 
-def _read_fields(stored: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:
-    """Pick the named fields from a JSON file's content, and give them their Python names."""
-    keys = {name: _STORED_KEYS.get(name, name) for name in names}
+def _read_fields(stored: Mapping[str, Any], kind: type[Address | PullRecord]) -> dict[str, Any]:
+    """Pick the type's fields from a JSON file's content, and give them their Python names."""
+    keys = {name: _STORED_KEYS.get(name, name) for name in kind.__annotations__}
     return {name: stored[key] for name, key in keys.items() if key in stored}

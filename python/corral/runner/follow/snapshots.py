@@ -1,14 +1,14 @@
 """A snapshot of a pull request: its status and reviews, as a poll has read them. No I/O.
 
-Snapshots are stored by `named_json`, so a new field needs a default.
+Snapshots are stored, so a new field needs a default.
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import IntEnum
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from corral.runner.forge import named_json
 from corral.runner.forge.facts import Comment, ReviewVerdict
 from corral.runner.forge.statuses.status import Facts, Status
 
@@ -37,7 +37,8 @@ class ReadDepth(IntEnum):
     ALL = 3  # also its branch and its reviews
 
 
-class Review(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Review:
     """A review, without its text, by somebody who may write the repository.
 
     It has been neither dismissed nor replaced.
@@ -51,7 +52,8 @@ class Review(NamedTuple):
     is_own: bool  # written by the token's account
 
 
-class Snapshot(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Snapshot:
     """A pull request's state at one poll, with all that is needed to decide what to report.
 
     It is stored, so it holds the text of nobody's comments.
@@ -67,11 +69,6 @@ class Snapshot(NamedTuple):
     has_postponed_checks: bool = False  # they are an earlier reading's, to save requests
     is_stacked: bool = False  # it was merged into a branch that is no main branch
     lacking_base: str = ""  # the branch that its merge was meant to reach, and has not
-
-
-def parse_snapshot(values: Sequence[Any]) -> Snapshot:
-    """Read a snapshot from its JSON array. Raises `TypeError` or `ValueError` if malformed."""
-    return named_json.decode(Snapshot, values)
 
 
 def name_fields_of_0_10(values: Sequence[Any]) -> dict[str, Any]:
@@ -116,7 +113,8 @@ def add_reviews(snapshot: Snapshot, facts: Facts, own_login: str) -> Snapshot:
             verdict = str(review.verdict)
             reviews.append(Review(review.id, review.author, verdict, time_ms, comment_ids, is_own))
     people = [review.author for review in standing if not review.is_bot]
-    return snapshot._replace(
+    return replace(
+        snapshot,
         reviews=reviews,
         has_unverified_reviewer=any(facts.writers.get(author) is None for author in people),
     )

@@ -8,6 +8,7 @@ further care.
 import contextlib
 import os
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -62,10 +63,7 @@ class JournalTracker:
         fields = channel.read_record(records.FORGE_REQUEST)
         if fields.get("source") != self._source or not fields.get("address"):
             return None
-        try:
-            return parse_address(fields["address"])
-        except TypeError:
-            return None
+        return parse_address(fields["address"])
 
     def begin_request(self, channel: Channel, request: PrepareRequest) -> None:
         """Note a new request, whose chat gets the news of pull requests pushed from now on.
@@ -162,7 +160,7 @@ class JournalTracker:
             return
         if known := self._store.records.get(derive_key(project, repository, int(number[1]))):
             if known.is_closed and not is_past:
-                self._save(known._replace(changed_ms=wall_ms()))
+                self._save(replace(known, changed_ms=wall_ms()))
             return
         record = PullRecord(
             project=project,
@@ -197,9 +195,10 @@ class JournalTracker:
         follow-up turns starts again.
         """
         for record in self._list_records(project, push.branch):
-            pushed = branch_moves.record_push(record, push.commit)._replace(changed_ms=wall_ms())
+            pushed = replace(branch_moves.record_push(record, push.commit), changed_ms=wall_ms())
             if address.is_from_person and not is_same_task(address, record.address):
-                pushed = pushed._replace(
+                pushed = replace(
+                    pushed,
                     address=address,
                     is_announced=False,
                     has_lost_access=False,
@@ -217,8 +216,8 @@ class JournalTracker:
         for record in list(self._store.records.values()):
             if not record.address.channel and record.address.home == address.home:
                 # Turns start only in a personal home: in a group, somebody else may have opened it.
-                adopted = address._replace(task="", is_from_person=bool(address.audience))
-                self._save(record._replace(address=adopted))
+                adopted = replace(address, task="", is_from_person=bool(address.audience))
+                self._save(replace(record, address=adopted))
                 self._on_change(record.project)
 
     def _save(self, record: PullRecord) -> None:
@@ -226,7 +225,7 @@ class JournalTracker:
         if is_followed(self._plan, record.project):
             self._store.announce(record)
         else:
-            self._store.save(record._replace(skips_past=True))
+            self._store.save(replace(record, skips_past=True))
 
     def _store_progress(self, channel: Channel, address: Address, offset: int) -> None:
         """Store the conversation's latest request, and how far its journal has been read."""
@@ -268,7 +267,8 @@ class JournalTracker:
             return address
         sender = str(chat.get("owner", ""))
         audience = self._list_audience(channel, sender, ())
-        return address._replace(
+        return replace(
+            address,
             session=chat["session"],
             channel=name,
             sender=sender,

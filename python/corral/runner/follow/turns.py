@@ -4,6 +4,7 @@ Time passes between an event and its job, so the pull request is judged again.
 """
 
 import os
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from corral.core.crashpoints import crashpoint, register
@@ -97,7 +98,8 @@ def start_turn(store: RecordStore, record: PullRecord, event: str) -> bytes:
     if not pending.starts_turn:
         release_event(store, record, event)
         return b""
-    record = record._replace(
+    record = replace(
+        record,
         reported=[*released.reported, *pending.conditions],
         turn_events={**record.turn_events, event: pending.conditions},
         started_events=[
@@ -128,7 +130,8 @@ def _without_event(record: PullRecord, event: str) -> PullRecord:
     released = set(record.turn_events[event])
     for later in events[events.index(event) + 1 :]:
         released -= set(record.turn_events[later])
-    return record._replace(
+    return replace(
+        record,
         reported=[condition for condition in record.reported if condition not in released],
         turn_events={other: record.turn_events[other] for other in events if other != event},
         last_rung_status="",

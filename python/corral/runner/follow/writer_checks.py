@@ -1,16 +1,14 @@
 """Tell the doctor of each project whose writers are unknown, before a label or review is lost."""
 
 import asyncio
-import json
 from typing import Final
 
 from corral.core.diagnosis.findings import Finding, fault
 from corral.runner.follow.poller import CHILD_TIMEOUT_S
+from corral.runner.forge.child_calls import ChildFailure, call_child
 from corral.runner.forge.setup import writer_access
-from corral.runner.projects.repositories.git import CommandError, Git
+from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.plan import AcpPlan
-from corral.runner.python_command import build_python_command
-from corral.runner.sandbox.confinement import OUTSIDE
 from corral.runner.tasks import report_errors
 
 INTERVAL_S: Final = 3600.0
@@ -49,15 +47,12 @@ class WriterChecks:
         route = self._plan.forges[project]
         if not route["token"]:  # the runner's own check reports that
             return False
-        command = build_python_command(writer_access.CHECK_MODULE)
-        question = json.dumps(route).encode()
-        try:
-            async with asyncio.timeout(CHILD_TIMEOUT_S):
-                is_known = json.loads(await self._git.read_output(command, {}, OUTSIDE, question))
-        except CommandError, OSError, ValueError:
+        module = writer_access.CHECK_MODULE
+        is_known = await call_child(self._git, module, route, bool, CHILD_TIMEOUT_S)
+        if isinstance(is_known, ChildFailure):  # also if it prints null, after the forge has failed
             return False
         if is_known:
             self._unknown.discard(project)
-        elif is_known is False:
+        else:
             self._unknown.add(project)
-        return bool(is_known)
+        return is_known

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, Literal, NamedTuple
 
@@ -9,12 +10,13 @@ ADDRESS: Final = "/corral"  # a comment that begins with it is meant for the age
 TIME_FORMAT: Final = "%Y-%m-%dT%H:%M:%SZ"  # in UTC, so that times sort as text
 
 
-class Pull(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Pull:
     """A pull request, without its checks and comments.
 
     `head` is its latest commit, and stays the same once it is closed or merged. Only
     `Forge.read_pull` fills in `has_conflict`, `merges_itself`, `ended_by` and `is_by_bot`. It is
-    stored by `named_json`, so a new field needs a default.
+    stored, so a new field needs a default.
     """
 
     number: int

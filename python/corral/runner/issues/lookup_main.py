@@ -1,13 +1,8 @@
-"""The child process of `tasks`, which asks the forge about some issues.
-
-It reads a route, and each issue's number with the branches of its earlier tasks, from standard
-input. It prints a JSON list of their `IssueFacts`, in the same order.
-"""
+"""The child process of `tasks`, which asks the forge about some issues."""
 
 import asyncio
 import contextlib
-import json
-import sys
+from collections.abc import Sequence
 from typing import Final
 
 from corral.core.text import storable
@@ -15,8 +10,8 @@ from corral.core.wire.issues import TEXT_MAX_CHARS, IssueState
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
+from corral.runner.forge.child_messages import IssueQuery, serve_request
 from corral.runner.forge.records.hand_overs import digest_issue
-from corral.runner.forge.routes import ForgeRoute, hide_token
 from corral.runner.forge.statuses import fact_readers
 from corral.runner.issues.facts import IssueFacts
 
@@ -24,19 +19,16 @@ REQUESTS_MAX: Final = 4  # at a time
 
 
 def main() -> None:
-    route, wanted, timeout_s = json.load(sys.stdin)
-    found = asyncio.run(read_issues(route, dict(wanted), timeout_s))
-    sys.stdout.buffer.write(hide_token(route, json.dumps(found).encode()))
+    serve_request(IssueQuery, read_issues)
 
 
-async def read_issues(
-    route: ForgeRoute, branches: dict[int, list[str]], timeout_s: float
-) -> list[IssueFacts]:
-    """Return the facts of each issue in `branches`. Those not read in time are unknown."""
-    async with open_forge(route) as forge:
+async def read_issues(query: IssueQuery) -> list[IssueFacts]:
+    """Return the facts of each issue, in order. Those not read in time are unknown."""
+    branches = query.branches
+    async with open_forge(query.route) as forge:
         lookup = _Lookup(forge)
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(query.timeout_s):
                 await asyncio.gather(
                     *map(lookup.ask_about, branches, branches.values(), strict=True)
                 )
@@ -52,7 +44,7 @@ class _Lookup:
         self._slots = asyncio.Semaphore(REQUESTS_MAX)
         self._writers: dict[str, bool | None] = {}
 
-    async def ask_about(self, number: int, branches: list[str]) -> None:
+    async def ask_about(self, number: int, branches: Sequence[str]) -> None:
         try:
             async with self._slots:
                 with convert_shape_errors(self._forge.route):
@@ -60,7 +52,7 @@ class _Lookup:
         except ForgeError as error:
             self.found[number] = IssueFacts(error=error.message)
 
-    async def _read_issue(self, number: int, branches: list[str]) -> IssueFacts:
+    async def _read_issue(self, number: int, branches: Sequence[str]) -> IssueFacts:
         forge = self._forge
         issue = await forge.read_issue(number)
         if issue is None:
@@ -84,7 +76,7 @@ class _Lookup:
             forge_time_s=forge.client.forge_time_s,
         )
 
-    async def _find_open_pulls(self, branches: list[str]) -> dict[str, int]:
+    async def _find_open_pulls(self, branches: Sequence[str]) -> dict[str, int]:
         numbers = {}
         for branch in branches:
             pull = await self._forge.find_pull(branch)

@@ -4,8 +4,6 @@ The bridge keeps the tasks. The runner only remembers which conversations have w
 because their journals lead to its pull requests.
 """
 
-import asyncio
-import json
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -15,25 +13,25 @@ from corral.core import logs
 from corral.core.shapes import as_list
 from corral.core.text import join_paragraphs
 from corral.core.wire.issues import Assignment, Entry, IssueState, Obstacle, Report, Result
+from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
+from corral.runner.forge.child_messages import IssueQuery
 from corral.runner.forge.conversations import SHARED_HOME, read_home
 from corral.runner.forge.records import hand_overs, journal
 from corral.runner.forge.records.journal import Step
-from corral.runner.forge.reporting.lookups import START_TIMEOUT_S
 from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.issues import texts
 from corral.runner.issues.facts import IssueFacts, find_obstacle
-from corral.runner.projects.repositories.git import CommandError, Git
+from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan
-from corral.runner.python_command import build_python_command
-from corral.runner.sandbox.confinement import OUTSIDE
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
 FORGE_TIMEOUT_S = 14.0  # with the child's start, below the bridge's wait for a report
 SESSIONS_MAX: Final = 8  # remembered for each issue
 BRANCHES_MAX: Final = 4  # of each of those
+_CHILD: Final = f"{__package__}.lookup_main"
 
 _log = logs.get("cowboy.runner")
 
@@ -174,16 +172,14 @@ class IssueTasks:
         """Return the facts of each issue in `branches`. The runner has no TLS, so a child asks."""
         if not branches:
             return []
-        wanted = [[number, list(names)] for number, names in branches.items()]
-        command = build_python_command(f"{__package__}.lookup_main")
-        question = json.dumps([route, wanted, FORGE_TIMEOUT_S]).encode()
-        try:
-            async with asyncio.timeout(START_TIMEOUT_S + FORGE_TIMEOUT_S):
-                output = await self._git.read_output(command, {}, OUTSIDE, question)
-            return [IssueFacts(*values) for values in json.loads(output)]
-        except (CommandError, OSError, TypeError, ValueError) as error:
-            _log.warning("forge_not_asked", error=type(error).__name__)
+        wanted = {number: list(names) for number, names in branches.items()}
+        query = IssueQuery(route, wanted, FORGE_TIMEOUT_S)
+        timeout_s = START_TIMEOUT_S + FORGE_TIMEOUT_S
+        found = await call_child(self._git, _CHILD, query, list[IssueFacts], timeout_s)
+        if isinstance(found, ChildFailure):
+            _log.warning("forge_not_asked", error=found.error)
             return [IssueFacts()] * len(branches)
+        return found
 
 
 def report_obstacle(obstacle: Obstacle) -> RunResult:

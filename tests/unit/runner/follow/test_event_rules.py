@@ -2,6 +2,7 @@
 
 import os
 import signal
+from dataclasses import replace
 
 import pytest
 
@@ -34,7 +35,7 @@ def review(author, verdict, text="Why?"):
 def see(states="", *comments, commit="a", on_base=False, **pull):
     facts = Facts(
         commit=commit,
-        pull=Pull(7, "", "open", commit, "main", has_conflict=False)._replace(**pull),
+        pull=replace(Pull(7, "", "open", commit, "main", has_conflict=False), **pull),
         checks=[Check(state, CheckState(state), state) for state in states.split()],
         comments=comments,
         writers=WRITERS,
@@ -93,7 +94,7 @@ def test_facts_cause_nothing_a_notice_or_a_turn(snapshot, expected):
     record = event_rules.apply_snapshot(RECORD, snapshot, NOW)
     assert decide(record) == expected
     assert decide(record, may_fix=False).startswith("notice") == bool(expected)
-    assert not decide(event_rules.apply_snapshot(RECORD._replace(skips_past=True), snapshot, NOW))
+    assert not decide(event_rules.apply_snapshot(replace(RECORD, skips_past=True), snapshot, NOW))
 
 
 def test_events_wait_for_what_may_still_come():
@@ -101,7 +102,7 @@ def test_events_wait_for_what_may_still_come():
     assert [decide(slow, 30 * MINUTE - 1), decide(slow, 30 * MINUTE)] == ["", "turn failed"]
     both = event_rules.apply_snapshot(RECORD, see("failed", CHANGES), NOW)
     assert [decide(both, MINUTE - 1), decide(both)] == ["", "turn failed review"]
-    assert decide(both._replace(shown_comments=[CHANGES.id]), 0) == "turn failed"
+    assert decide(replace(both, shown_comments=[CHANGES.id]), 0) == "turn failed"
     assert not decide(event_rules.apply_snapshot(RECORD, see("passed"), NOW), 0)
 
 
@@ -134,7 +135,7 @@ def test_a_notice_names_the_remedy_for_an_unknown_reviewer():
     pending = event_rules.PendingEvent(["failed:a"])
     record = PullRecord("shop", "r", 1, "corral/a", "https://git.test/1", Address("shared"), 0)
     assert "admin rights" not in texts.format_notice(record, snapshot, pending)
-    snapshot = snapshot._replace(has_unverified_reviewer=True)
+    snapshot = replace(snapshot, has_unverified_reviewer=True)
     assert "admin rights" in texts.format_notice(record, snapshot, pending)
 
 
@@ -142,14 +143,14 @@ def test_a_visitors_reply_inside_a_writers_review_causes_nothing():
     """Gitea makes a reply part of the review that it answers."""
     empty = review("lead", "commented", "")
     reply = INLINE._replace(id="reply", author="visitor")
-    shown = RECORD._replace(shown_comments=[INLINE.id])
+    shown = replace(RECORD, shown_comments=[INLINE.id])
     assert not decide(event_rules.apply_snapshot(shown, see("", empty, INLINE, reply), NOW))
 
 
 @pytest.mark.parametrize("has_conflict", [False, True])
 def test_the_past_stays_silent_when_the_forge_compares_late(has_conflict):
     record = event_rules.apply_snapshot(
-        RECORD._replace(skips_past=True), see("passed", has_conflict=None), NOW
+        replace(RECORD, skips_past=True), see("passed", has_conflict=None), NOW
     )
     record = event_rules.apply_snapshot(record, see("passed", has_conflict=has_conflict), NOW)
     assert not decide(record)
@@ -160,25 +161,25 @@ def test_the_past_stays_silent_when_the_forge_compares_late(has_conflict):
 
 def test_only_a_persons_pull_request_gets_turns_and_only_five():
     record = event_rules.apply_snapshot(RECORD, see("failed"), NOW)
-    assert decide(record._replace(turn_count=4)) == "turn failed"
-    assert decide(record._replace(turn_count=5)) == f"notice failed {FixObstacle.TURN_LIMIT}"
-    webhook = record._replace(address=ADDRESS._replace(is_from_person=False))
+    assert decide(replace(record, turn_count=4)) == "turn failed"
+    assert decide(replace(record, turn_count=5)) == f"notice failed {FixObstacle.TURN_LIMIT}"
+    webhook = replace(record, address=replace(ADDRESS, is_from_person=False))
     assert decide(webhook) == f"notice failed {FixObstacle.NO_PERSON}"
 
 
 def test_a_change_is_read_whole_once_more_and_then_only_its_checks(monkeypatch):
-    record = event_rules.apply_snapshot(RECORD._replace(skips_past=True), see("passed"), NOW)
+    record = event_rules.apply_snapshot(replace(RECORD, skips_past=True), see("passed"), NOW)
     depths = []
     for read_s, now_s in ((0, 30), (30, 60), (90, 120)):
         monkeypatch.setattr(poller, "wall_ms", lambda now_s=now_s: NOW + now_s * 1000)
-        depths.append(poller._find_due_depth(record._replace(read_ms=NOW + read_s * 1000)))
+        depths.append(poller._find_due_depth(replace(record, read_ms=NOW + read_s * 1000)))
     assert depths == [ReadDepth.ALL, ReadDepth.CHECKS, ReadDepth.NOTHING]
     late = event_rules.apply_snapshot(
-        RECORD._replace(read_ms=NOW + MINUTE), see(updated=TIME), NOW + MINUTE
+        replace(RECORD, read_ms=NOW + MINUTE), see(updated=TIME), NOW + MINUTE
     )
     assert poller._find_due_depth(late) is ReadDepth.CHECKS
     assert (
-        poller._find_due_depth(late._replace(changed_ms=NOW + MINUTE + 1)) is ReadDepth.ALL
+        poller._find_due_depth(replace(late, changed_ms=NOW + MINUTE + 1)) is ReadDepth.ALL
     )  # a push
 
 

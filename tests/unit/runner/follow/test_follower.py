@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from corral.core import codec
 from corral.core.clock import wall_ms
 from corral.runner.follow import (
     follower,
@@ -16,7 +17,7 @@ from corral.runner.follow import (
     poller,
     request_budget,
 )
-from corral.runner.follow.poll_messages import parse_poll_request
+from corral.runner.follow.poll_messages import PollRequest
 from corral.runner.follow.records import Address
 from corral.runner.forge import conversations
 from corral.runner.forge.api import client
@@ -65,7 +66,9 @@ class Following:
         self.follower._store.resume()
 
     async def read_output(self, _command, _environment, _confinement, question):
-        return json.dumps(await poll_main.run_poll(parse_poll_request(json.loads(question))))
+        return codec.encode(
+            await poll_main.run_poll(codec.convert(json.loads(question), PollRequest))
+        )
 
     def push(self, branch, name):
         commit = self.forge.add_commit(branch, {name: name})

@@ -8,10 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from corral.core import codec
 from corral.runner.follow import poller, request_budget
 from corral.runner.follow.event_rules import ConditionKind
 from corral.runner.follow.poll_main import run_poll
-from corral.runner.follow.poll_messages import parse_poll_request
+from corral.runner.follow.poll_messages import PollRequest
 from corral.runner.forge.setup.tokens import build_routes
 from tests.harness.forge.mocks import ForgejoMock, GitHubMock, GitLabMock, Response
 from tests.harness.forge.rate_limiter import RateLimiter
@@ -71,7 +72,7 @@ class Following:
         return False
 
     async def read_output(self, _command, _environment, _confinement, question):
-        return json.dumps(await run_poll(parse_poll_request(json.loads(question))))
+        return codec.encode(await run_poll(codec.convert(json.loads(question), PollRequest)))
 
 
 @pytest.fixture

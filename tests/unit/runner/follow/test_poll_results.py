@@ -1,9 +1,11 @@
 """What a poller stores and reports after a poll, and what it leaves alone."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
+from corral.core import codec
 from corral.runner.follow import event_rules, poller
 from corral.runner.follow.poll_messages import PollResult
 from corral.runner.follow.records import Address
@@ -42,7 +44,7 @@ def answer_with(polling, result):
 
     async def answer(*arguments):
         await read_output(*arguments)
-        return json.dumps(result)
+        return codec.encode(result)
 
     polling.read_output = answer
 
@@ -51,7 +53,7 @@ def answer_with(polling, result):
     "change", [{"changed_ms": NOW + 1}, {"reported": ["passed:b"]}], ids=["push", "reply"]
 )
 async def test_a_poll_does_not_overwrite_what_happened_while_it_ran(polling, tmp_path, change):
-    newer = polling.add(see("running"))._replace(**change)
+    newer = replace(polling.add(see("running")), **change)
     polling.snapshots = {RECORD.number: see("failed")}
     run_during_poll(polling, lambda: polling.store.save(newer))
     await polling.poller._poll()
@@ -82,7 +84,7 @@ async def test_a_pull_request_that_is_not_ours_to_follow_is_dropped_silently(
 ):
     record = polling.add(see("running"), **fields)
     if snapshot is None:  # one that has been read before gets a notice
-        polling.store.save(record._replace(snapshot=None))
+        polling.store.save(replace(record, snapshot=None))
     polling.snapshots = {RECORD.number: snapshot}
     await polling.poller._poll()
     assert not polling.store.records

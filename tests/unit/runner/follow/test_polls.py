@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
+from corral.core import codec
 from corral.core.clock import wall_ms
 from corral.runner.follow import event_rules, poller, request_budget
 from corral.runner.follow.poll_main import run_poll
@@ -13,8 +15,6 @@ from corral.runner.follow.poll_messages import (
     PollRequest,
     PollResult,
     PollTarget,
-    parse_poll_request,
-    parse_poll_result,
 )
 from corral.runner.follow.records import Address
 from corral.runner.follow.snapshots import ReadDepth
@@ -43,8 +43,8 @@ async def test_a_poll_reads_what_has_changed_within_its_allowance(kind, tmp_path
         ]
         request = PollRequest(route, targets, requests_max, spare, uses_list=True, may_fix=True)
         before = len(forge.requests)
-        outcome = await run_poll(parse_poll_request(json.loads(json.dumps(request))))
-        outcome = parse_poll_result(json.loads(json.dumps(outcome)))
+        outcome = await run_poll(codec.convert(json.loads(codec.encode(request)), PollRequest))
+        outcome = codec.convert(json.loads(codec.encode(outcome)), PollResult)
         assert outcome.requests == len(forge.requests) - before
         snapshots.update(outcome.snapshots)
         return outcome
@@ -108,7 +108,8 @@ class Polling:
 
     def restart(self):
         self.store = open_store(self.folder)
-        route = {"token": "a-token-for-tests", "repository": RECORD.repository}
+        route = dict.fromkeys(("kind", "url", "variable", "branch", "base", "journal"), "")
+        route |= {"token": "a-token-for-tests", "repository": RECORD.repository, "secrets": []}
         context = poller.PollerContext(
             plan=SimpleNamespace(projects={"shop": {"follow": "fix"}}, forges={"shop": route}),
             git=self,
@@ -122,15 +123,15 @@ class Polling:
 
     def add(self, snapshot, **fields):
         """Add one whose past is reported."""
-        record = event_rules.apply_snapshot(RECORD._replace(skips_past=True), snapshot, NOW)
-        return self.store.save(record._replace(**{"read_ms": NOW + MINUTE} | fields))
+        record = event_rules.apply_snapshot(replace(RECORD, skips_past=True), snapshot, NOW)
+        return self.store.save(replace(record, **{"read_ms": NOW + MINUTE} | fields))
 
     async def deny(self, _record):
         return False
 
     async def read_output(self, _command, _environment, _confinement, question):
-        self.poll_requests.append(parse_poll_request(json.loads(question)))
-        return json.dumps(
+        self.poll_requests.append(codec.convert(json.loads(question), PollRequest))
+        return codec.encode(
             PollResult(self.snapshots, list(self.snapshots), requests=40, is_complete=True)
         )
 

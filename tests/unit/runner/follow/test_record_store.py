@@ -1,6 +1,7 @@
 """What the store of records writes and sends, and which conditions stay reported."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -29,7 +30,7 @@ def list_kinds(folder):
 
 def test_a_pull_request_is_announced_once_and_only_to_a_chat(tmp_path):
     store = open_store(tmp_path)
-    store.announce(RECORD._replace(address=Address("owner")))
+    store.announce(replace(RECORD, address=Address("owner")))
     assert not list_kinds(tmp_path)
     store.announce(RECORD)
     store.announce(store.records[RECORD.key])
@@ -47,15 +48,15 @@ def test_a_read_that_finds_no_change_is_written_only_until_the_record_is_settled
     record = apply_snapshot(RECORD, see("passed"), NOW)
     stored_ms = []
     for read_ms in (NOW, NOW + MINUTE, NOW + 2 * MINUTE):
-        store.save(record._replace(read_ms=read_ms))
+        store.save(replace(record, read_ms=read_ms))
         stored_ms.append(open_store(tmp_path).records[RECORD.key].read_ms)
     assert stored_ms == [NOW, NOW + MINUTE, NOW + MINUTE]
 
 
 def test_a_failure_is_not_reported_again_after_the_checks_were_unreadable():
     failed = see("failed")
-    unreadable = failed._replace(status=failed.status._replace(checks=ChecksResult.UNKNOWN))
-    record = apply_snapshot(RECORD._replace(skips_past=True), failed, NOW)
+    unreadable = replace(failed, status=replace(failed.status, checks=ChecksResult.UNKNOWN))
+    record = apply_snapshot(replace(RECORD, skips_past=True), failed, NOW)
     record = apply_snapshot(record, unreadable, NOW)
     assert not decide(apply_snapshot(record, failed, NOW))
 
@@ -69,7 +70,7 @@ def test_a_failure_is_not_reported_again_after_the_checks_were_unreadable():
     ],
 )
 def test_an_unknown_conflict_hides_no_other_news(first, between, last, expected):
-    record = apply_snapshot(RECORD._replace(skips_past=True), first, NOW)
+    record = apply_snapshot(replace(RECORD, skips_past=True), first, NOW)
     record = apply_snapshot(record, between, NOW)
     assert decide(apply_snapshot(record, last, NOW)) == expected
 

@@ -1,6 +1,7 @@
 """The stored form of a pull request's record."""
 
 import json
+from dataclasses import replace
 
 from corral.runner.follow.records import parse_record
 
@@ -62,7 +63,7 @@ def store(record):
 
 
 def test_release_0_10_finds_all_but_the_snapshot_and_no_condition_that_it_does_not_know():
-    record = parse_record(STORED_BY_0_10)._replace(reported=["failed:a", "novel:a"])
+    record = replace(parse_record(STORED_BY_0_10), reported=["failed:a", "novel:a"])
     stored = store(record)
     changed = [key for key, value in STORED_BY_0_10.items() if stored.get(key) != value]
     assert changed == ["view"]

@@ -1,5 +1,6 @@
 """What the start of a follow-up turn stores, and what a turn that is given up leaves."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -74,7 +75,7 @@ def test_a_released_turn_leaves_a_problem_that_has_returned_to_the_later_turn(st
 
 def test_a_record_keeps_only_the_latest_turn_events(store):
     old = {str(number): [] for number in range(TURN_EVENTS_MAX)}
-    store.save(RECORD._replace(turn_events=old))
+    store.save(replace(RECORD, turn_events=old))
     event = plan_turn(store, see("failed"))
     assert list(read(store).turn_events) == [*list(old)[1:], event]
 
@@ -89,8 +90,8 @@ def test_a_record_keeps_only_the_latest_turn_events(store):
     ],
 )
 def test_a_job_needs_a_known_event_the_same_client_and_the_same_people(change, is_valid):
-    address = RECORD.address._replace(client="bridge", audience=("ada",))
-    record = RECORD._replace(address=address, turn_events={"event": ["failed:a"]})
+    address = replace(RECORD.address, client="bridge", audience=("ada",))
+    record = replace(RECORD, address=address, turn_events={"event": ["failed:a"]})
     origin = SimpleNamespace(
         **{"pull_event": "event", "client": "bridge", "people": ("ada",)} | change
     )

@@ -1,6 +1,7 @@
 """`cowboy pr` and following give the verdict on checks that the forge's own page shows."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -50,7 +51,7 @@ def poll(agent):
     result = asyncio.run(run_poll(request))
     assert not result.refusal
     snapshot = result.snapshots[1]
-    snapshot = snapshot._replace(status=snapshot.status._replace(is_ours=True))
+    snapshot = replace(snapshot, status=replace(snapshot.status, is_ours=True))
     return event_rules.apply_snapshot(RECORD, snapshot, NOW)
 
 
@@ -254,7 +255,7 @@ def test_used_up_minutes_cause_a_notice_with_the_reason(
     told = list(poll(agent).first_seen_ms)
     forge.set_check(agent.head, "unit", "failure", "assert 1 == 2")  # a rerun
     assert follow(agent) == "turn"
-    assert event_rules.list_unreported(poll(agent)._replace(reported=told))
+    assert event_rules.list_unreported(replace(poll(agent), reported=told))
 
 
 @in_ci

@@ -1,13 +1,11 @@
 """The child process that polls a repository's labelled issues once.
 
-It reads a `PollRequest` without targets and a `LabelRecord` from standard input. It prints a
-`PollResult`, which has the poll's cost and errors, and its `Findings`.
+It prints a `PollResult`, which has the poll's cost and errors, and its `Findings`.
 """
 
 import asyncio
-import json
-import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from pathlib import Path
@@ -17,15 +15,18 @@ from corral.core.clock import mono_s, wall_ms
 from corral.runner.follow.labels import rules
 from corral.runner.follow.labels.rules import Findings, LabelRecord, Mark, Reading
 from corral.runner.follow.poll_main import START_MAX_S, TIMEOUT_S, describe_failure
-from corral.runner.follow.poll_messages import PollRequest, PollResult, parse_poll_request
+from corral.runner.follow.poll_messages import (
+    LabelRequest,
+    PollRequest,
+    PollResult,
+)
 from corral.runner.follow.quotas import update_quotas
-from corral.runner.forge import named_json
 from corral.runner.forge.api.base import Forge, format_time
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.api.response_cache import ResponseCache
+from corral.runner.forge.child_messages import serve_request
 from corral.runner.forge.facts import Issue
-from corral.runner.forge.routes import hide_token
 from corral.runner.forge.statuses import fact_readers
 
 # For this long after a change, its event may be missing, and another may not move `Issue.updated`.
@@ -33,14 +34,12 @@ UNSETTLED: Final = timedelta(seconds=65)
 
 
 def main() -> None:
-    request_values, record_values = json.load(sys.stdin)
-    request = parse_poll_request(request_values)
-    output = asyncio.run(run_poll(request, named_json.decode(LabelRecord, record_values)))
-    sys.stdout.buffer.write(hide_token(request.route, json.dumps(output).encode()))
+    serve_request(LabelRequest, run_poll)
 
 
-async def run_poll(request: PollRequest, record: LabelRecord) -> tuple[PollResult, Findings]:
-    """Read what has changed since `record`. After an error, return what was read until then."""
+async def run_poll(label_request: LabelRequest) -> tuple[PollResult, Findings]:
+    """Read what has changed since the record. After an error, return what was read until then."""
+    request, record = label_request
     async with open_forge(request.route) as forge:
         client = forge.client
         if request.response_cache and forge.has_conditional_requests:
@@ -126,14 +125,14 @@ class _Poll:
         labelling = await self._forge.find_labelling(number, label)
         if labelling is None:
             return reading
-        reading = reading._replace(labelling=labelling.id, time=labelling.time)
+        reading = replace(reading, labelling=labelling.id, time=labelling.time)
         is_known = labelling.id == self._record.marks.get(str(number), Mark()).labelling
         if is_known or labelling.is_by_bot or rules.is_old(self._record, number, labelling.time):
             return reading
         is_by_writer = await self._may_write(labelling.author)
         if not is_by_writer:
-            return reading._replace(is_by_writer=is_by_writer)
-        return reading._replace(is_by_writer=True, is_writers_issue=await self._is_writers(number))
+            return replace(reading, is_by_writer=is_by_writer)
+        return replace(reading, is_by_writer=True, is_writers_issue=await self._is_writers(number))
 
     async def _is_writers(self, number: int) -> bool | None:
         issue = await self._forge.read_issue(number)

@@ -3,10 +3,11 @@
 import asyncio
 import contextlib
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from corral.core import logs
+from corral.core import codec, logs
 from corral.core.crashpoints import crashpoint, register
 from corral.core.diagnosis.findings import Finding
 from corral.core.ids import hex_id
@@ -14,21 +15,23 @@ from corral.core.wire.issues import LabelEvent
 from corral.runner.follow.labels import rules
 from corral.runner.follow.labels.rules import Event, Findings, LabelRecord
 from corral.runner.follow.poll_failures import PollFailures
-from corral.runner.follow.poll_messages import PollRequest, PollResult, parse_poll_result
+from corral.runner.follow.poll_messages import (
+    LabelRequest,
+    PollRequest,
+    PollResult,
+)
 from corral.runner.follow.poller import (
     CHILD_TIMEOUT_S,
     CUT_SHORT_INTERVAL_S,
     READING_REQUESTS,
     PollerContext,
+    charge_failure,
 )
 from corral.runner.follow.snapshots import parse_time_ms
-from corral.runner.forge import named_json
+from corral.runner.forge.child_calls import ChildFailure, call_child
 from corral.runner.forge.setup.identity import identify_repository
-from corral.runner.projects.repositories.git import CommandError
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import Late, RunOutcome, RunResult
-from corral.runner.python_command import build_python_command
-from corral.runner.sandbox.confinement import OUTSIDE
 from corral.runner.storage import directories
 from corral.runner.storage.spool import Spool
 from corral.runner.tasks import report_errors
@@ -100,19 +103,16 @@ class LabelPoller:
         request = PollRequest(
             route, [], int(budget.level), quotas=budget.quotas, response_cache=cache
         )
-        command = build_python_command(f"{__package__}.poll_main")
-        try:
-            async with asyncio.timeout(CHILD_TIMEOUT_S):
-                question = json.dumps([request, record]).encode()
-                output = await self._context.git.read_output(command, {}, OUTSIDE, question)
-            result_values, findings_values = json.loads(output)
-            result = parse_poll_result(result_values)
-            findings = named_json.decode(Findings, findings_values)
-        except (CommandError, OSError, TypeError, ValueError) as error:
-            reason = f"the polling process has failed: {type(error).__name__}"
-            result = PollResult(requests=request.requests_max, error=reason)
-            findings = Findings()
-            budgets.empty_quotas(route)
+        output = await call_child(
+            self._context.git,
+            f"{__package__}.poll_main",
+            LabelRequest(request, record),
+            tuple[PollResult, Findings],
+            CHILD_TIMEOUT_S,
+        )
+        if isinstance(output, ChildFailure):
+            output = charge_failure(budgets, request, output), Findings()
+        result, findings = output
         budgets.spend(route, result.requests, result.limits, result.wait_s)
         return result, findings
 
@@ -121,9 +121,9 @@ class LabelPoller:
         if not findings.time:
             return
         if not stored.since:  # first, because the notice's id depends on it
-            stored = stored._replace(since=findings.time, old=findings.listed)
+            stored = replace(stored, since=findings.time, old=findings.listed)
             self._write_record(project, stored)
-        record = stored._replace(is_announced=True)
+        record = replace(stored, is_announced=True)
         events = []
         if stored.old and not stored.is_announced:
             events.append(rules.announce_old(stored, project))
@@ -163,13 +163,13 @@ class LabelPoller:
         label = self._context.plan.projects[project]["issue_label"]
         new = LabelRecord(label, identify_repository(route))
         try:
-            stored = named_json.decode(LabelRecord, json.loads(self._locate(project).read_bytes()))
-        except FileNotFoundError, TypeError, ValueError:
+            stored = codec.convert(json.loads(self._locate(project).read_bytes()), LabelRecord)
+        except FileNotFoundError, ValueError:
             return new
         return stored if (stored.label, stored.repository) == (label, new.repository) else new
 
     def _write_record(self, project: str, record: LabelRecord) -> None:
-        content = json.dumps(named_json.encode(record)).encode()
+        content = json.dumps(codec.to_json(record)).encode()
         directories.write_durably(self._locate(project), content)
 
     def _locate(self, project: str) -> Path:

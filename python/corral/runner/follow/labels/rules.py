@@ -12,6 +12,7 @@ Times are the forge's, so the runner's clock does not matter. They sort as text.
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from corral.core.wire.issues import NUMBERS_MAX, LabelKind
@@ -20,7 +21,8 @@ from corral.runner.forge.setup.writer_access import REMEDY
 _LISTED_MAX: Final = 200
 
 
-class Mark(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Mark:
     """The label on one issue, as the last poll has read it."""
 
     updated: str = ""  # of the issue; empty if the next poll must read it again
@@ -28,18 +30,20 @@ class Mark(NamedTuple):
     is_handed_over: bool = False  # that has caused `added`
 
 
-class LabelRecord(NamedTuple):
-    """What is known about one project's label. It is stored by `named_json`."""
+@dataclass(frozen=True, slots=True)
+class LabelRecord:
+    """What is known about one project's label. It is stored, so a new field needs a default."""
 
     label: str
     repository: str
     since: str = ""  # the time of the first poll
     old: Sequence[int] = ()  # the open issues that had the label then
     is_announced: bool = False  # the notice about them is sent
-    marks: Mapping[str, Mark] = {}  # by the issue's number
+    marks: Mapping[str, Mark] = field(default_factory=dict)  # by the issue's number
 
 
-class Reading(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Reading:
     """What a poll has read about one issue. Only a new labelling has more than its id."""
 
     number: int
@@ -52,7 +56,8 @@ class Reading(NamedTuple):
     is_writers_issue: bool | None = False  # likewise
 
 
-class Findings(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Findings:
     """What one poll has read."""
 
     time: str = ""  # empty if it has not got the list
@@ -85,7 +90,7 @@ def apply_reading(
     number = reading.number
     marks = dict(record.marks)
     known = marks.pop(str(number), Mark())
-    mark = known._replace(updated=reading.updated)
+    mark = replace(known, updated=reading.updated)
     is_relabelled = reading.labelling not in ("", known.labelling)
     events = []
     if known.is_handed_over and (is_relabelled or not reading.is_labelled):
@@ -98,7 +103,7 @@ def apply_reading(
             events.append(event)
     if reading.is_labelled and reading.is_open:
         marks[str(number)] = mark
-    return record._replace(marks=marks), events
+    return replace(record, marks=marks), events
 
 
 def _judge_labelling(record: LabelRecord, reading: Reading, project: str) -> Event | None:

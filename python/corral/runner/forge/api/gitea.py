@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
@@ -166,7 +167,7 @@ class Gitea(Forge):
         if not refs:
             return pull
         ref = refs[0] if isinstance(refs, list) else refs
-        return pull._replace(head=ref["object"]["sha"])
+        return replace(pull, head=ref["object"]["sha"])
 
     async def read_pull_state(self, number: int) -> Pull | None:
         item = await self.client.find(f"/pulls/{number}")
@@ -176,19 +177,19 @@ class Gitea(Forge):
         pull = _parse_pull(item)
         if pull.state == "merged":
             merger = (item["merged_by"] or {}).get("login", "")
-            return await self._restore_head(pull._replace(ended_by=merger))
+            return await self._restore_head(replace(pull, ended_by=merger))
         if pull.state == "closed":
             event = await self._find_last_event(number, "close")
             closer = (event.get("user") or {}).get("login", "")
-            return await self._restore_head(pull._replace(ended_by=closer))
-        return pull._replace(has_conflict=await self._find_conflict(item))
+            return await self._restore_head(replace(pull, ended_by=closer))
+        return replace(pull, has_conflict=await self._find_conflict(item))
 
     async def add_scheduled_merge(self, pull: Pull) -> Pull:
         if pull.state != "open":
             return pull
         scheduled = "pull_scheduled_merge"
         event = await self._find_last_event(pull.number, scheduled, "pull_cancel_scheduled_merge")
-        return pull._replace(merges_itself=event.get("type") == scheduled)
+        return replace(pull, merges_itself=event.get("type") == scheduled)
 
     async def _find_conflict(self, item: Any) -> bool | None:
         """Whether an open pull request conflicts with its base; None if that is not proved."""
@@ -412,7 +413,7 @@ def _parse_pull(item: Any) -> Pull:
 
     The branch comes from `label`, because `ref` stops naming it once it is deleted.
     """
-    return github_formats.parse_pull(item)._replace(branch=item["head"]["label"])
+    return replace(github_formats.parse_pull(item), branch=item["head"]["label"])
 
 
 def _parse_status(item: Any) -> Check:

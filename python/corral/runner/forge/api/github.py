@@ -1,5 +1,6 @@
 """The `Forge` for GitHub and GitHub Enterprise."""
 
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
@@ -107,19 +108,19 @@ class GitHub(Forge):
             return None
         pull = parse_pull(item)
         if pull.state == "merged":
-            return pull._replace(ended_by=(item["merged_by"] or {}).get("login", ""))
+            return replace(pull, ended_by=(item["merged_by"] or {}).get("login", ""))
         if pull.state == "closed":
             issue = await self.client.read_if_allowed(f"/issues/{number}") or {}
-            return pull._replace(ended_by=(issue.get("closed_by") or {}).get("login", ""))
+            return replace(pull, ended_by=(issue.get("closed_by") or {}).get("login", ""))
         merges_itself = bool(item.get("auto_merge"))
-        return pull._replace(has_conflict=_parse_conflict(item), merges_itself=merges_itself)
+        return replace(pull, has_conflict=_parse_conflict(item), merges_itself=merges_itself)
 
     async def add_scheduled_merge(self, pull: Pull) -> Pull:
         may_be_queued = pull.state == "open" and not (pull.is_draft or pull.has_conflict)
         if pull.merges_itself or not may_be_queued:
             return pull
         queue = await self._query_graphql("pullRequest", pull.number, "isInMergeQueue")
-        return pull._replace(merges_itself=bool(queue.get("isInMergeQueue")))
+        return replace(pull, merges_itself=bool(queue.get("isInMergeQueue")))
 
     async def create_pull(
         self, branch: str, base: str, title: str, body: str, *, is_draft: bool

@@ -1,6 +1,7 @@
 """The `Forge` for GitLab, whose pull requests are called merge requests."""
 
 import re
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
@@ -91,12 +92,12 @@ class GitLab(Forge):
         if item is None:
             await self.read_repository()  # a hidden project also gives 404
             return None
-        pull = _parse_pull(item)._replace(is_by_bot=await self._is_by_bot(item))
+        pull = replace(_parse_pull(item), is_by_bot=await self._is_by_bot(item))
         if pull.state == "open":
             merges_itself = bool(item.get("merge_when_pipeline_succeeds"))
-            return pull._replace(has_conflict=_parse_conflict(item), merges_itself=merges_itself)
+            return replace(pull, has_conflict=_parse_conflict(item), merges_itself=merges_itself)
         user = item.get("merge_user" if pull.state == "merged" else "closed_by") or {}
-        return pull._replace(ended_by=user.get("username", ""))
+        return replace(pull, ended_by=user.get("username", ""))
 
     async def create_pull(
         self, branch: str, base: str, title: str, body: str, *, is_draft: bool

@@ -1,54 +1,35 @@
-"""The child process of `lookups`, which asks the forge about some branches.
-
-It reads a route and the branches from standard input, and prints each one's `Status` as JSON.
-"""
+"""The child process of `lookups`, which asks the forge about some branches."""
 
 import asyncio
 import contextlib
-import json
-import sys
+from dataclasses import replace
 
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.routes import ForgeRoute, hide_token
+from corral.runner.forge.child_messages import BranchQuery, serve_request
 from corral.runner.forge.statuses import fact_readers
 from corral.runner.forge.statuses.status import Status, make_status
 
 
 def main() -> None:
-    """Read a route and branches from stdin, and print each branch's status as JSON."""
-    route, branches, wants_checks, timeout_s = json.load(sys.stdin)
-    lookup = _Lookup(route, wants_checks=wants_checks)
-    asyncio.run(lookup.ask(branches, timeout_s))
-    sys.stdout.buffer.write(hide_token(route, json.dumps(lookup.statuses).encode()))
+    serve_request(BranchQuery, read_statuses)
 
 
-class _Lookup:
-    """One query to the forge in progress, which collects each branch's status in `statuses`.
+async def read_statuses(query: BranchQuery) -> dict[str, Status]:
+    """Look up all branches at once. After a failure or the timeout, return what is known."""
+    statuses: dict[str, Status] = {}
 
-    After a failure or the timeout, they have what was known by then.
-    """
-
-    def __init__(self, route: ForgeRoute, *, wants_checks: bool) -> None:
-        self.statuses: dict[str, Status] = {}
-        self._route = route
-        self._wants_checks = wants_checks
-
-    async def ask(self, branches: list[str], timeout_s: float) -> None:
-        """Look up all branches at the same time, for at most `timeout_s`."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await asyncio.gather(*map(self._ask_about, branches))
-
-    async def _ask_about(self, branch: str) -> None:
-        """Look up one branch. Its status is stored before the checks are read, which can fail."""
+    async def look_up(branch: str) -> None:
         with contextlib.suppress(ForgeError):
-            async with open_forge(self._route) as forge:
+            async with open_forge(query.route) as forge:
                 facts = await fact_readers.read_branch(forge, branch)
                 if facts.pull:
-                    facts = facts._replace(pull=facts.pull._replace(body=""))
-                status = make_status(facts)
-                self.statuses[branch] = status
-                if self._wants_checks and status.is_open:
-                    facts = await fact_readers.add_checks(forge, facts)
-                    self.statuses[branch] = make_status(facts)
+                    facts = facts._replace(pull=replace(facts.pull, body=""))
+                statuses[branch] = make_status(facts)  # first, because reading checks can fail
+                if query.wants_checks and statuses[branch].is_open:
+                    statuses[branch] = make_status(await fact_readers.add_checks(forge, facts))
+
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(query.timeout_s):
+            await asyncio.gather(*map(look_up, query.branches))
+    return statuses

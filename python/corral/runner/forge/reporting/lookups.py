@@ -1,25 +1,20 @@
-"""Ask a forge about a conversation's branches, for a few seconds at most.
+"""Ask a forge about a conversation's branches, for a few seconds at most."""
 
-A child process asks, because the runner has neither TLS nor threads.
-"""
-
-import asyncio
-import json
 from collections.abc import Sequence
 from typing import Final
 
 from corral.core import logs
+from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
+from corral.runner.forge.child_messages import BranchQuery
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.reporting import push_texts
 from corral.runner.forge.routes import ForgeRoute
-from corral.runner.forge.statuses.status import Status, parse_status
-from corral.runner.projects.repositories.git import CommandError, Git
-from corral.runner.python_command import build_python_command
-from corral.runner.sandbox.confinement import OUTSIDE
+from corral.runner.forge.statuses.status import Status
+from corral.runner.projects.repositories.git import Git
 
 FORGE_TIMEOUT_S = 4.0
-START_TIMEOUT_S: Final = 10.0  # for the child on a busy machine; below the bridge's wait for a stop
 ENDED_MAX: Final = 1024
+_CHILD: Final = f"{__package__}.lookup_main"
 
 _Key = tuple[str, str, int]  # a repository, a branch and the number of its pushes
 
@@ -52,16 +47,11 @@ class Lookups:
         if not branches:
             return {}
         keys = {branch: _build_key(route, branch) for branch in branches}
-        command = build_python_command(f"{__package__}.lookup_main")
-        question = json.dumps([route, branches, wants_checks, FORGE_TIMEOUT_S]).encode()
-        try:
-            async with asyncio.timeout(START_TIMEOUT_S + FORGE_TIMEOUT_S):
-                output = await self._git.read_output(command, {}, OUTSIDE, question)
-            statuses = {
-                branch: parse_status(values) for branch, values in json.loads(output).items()
-            }
-        except (CommandError, OSError, TypeError, ValueError) as error:
-            _log.warning("forge_not_asked", error=type(error).__name__)
+        query = BranchQuery(route, branches, wants_checks, FORGE_TIMEOUT_S)
+        timeout_s = START_TIMEOUT_S + FORGE_TIMEOUT_S
+        statuses = await call_child(self._git, _CHILD, query, dict[str, Status], timeout_s)
+        if isinstance(statuses, ChildFailure):
+            _log.warning("forge_not_asked", error=statuses.error)
             return {}
         for branch, status in statuses.items():
             self._remember_if_ended(keys[branch], status)

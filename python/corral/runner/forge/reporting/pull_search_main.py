@@ -1,43 +1,33 @@
-"""The child process of `pull_search`, which asks the forge for some conversations' pull requests.
-
-It reads a route and each conversation's known branches from standard input, and prints a JSON list
-in the same order. An item is null if the forge did not say.
-"""
+"""The child process of `pull_search`, which asks the forge for conversations' pull requests."""
 
 import asyncio
 import contextlib
-import json
-import sys
 from collections.abc import Sequence
 
+from corral.core.wire.issues import Result
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
+from corral.runner.forge.child_messages import PullSearch, serve_request
 from corral.runner.forge.facts import Pull
-from corral.runner.forge.routes import ForgeRoute, find_stem, hide_token
-
-_Found = dict[str, int | str]  # the fields of an `issues.Result`
+from corral.runner.forge.routes import find_stem
 
 
 def main() -> None:
-    route, conversations, timeout_s = json.load(sys.stdin)
-    found = asyncio.run(search_pulls(route, conversations, timeout_s))
-    sys.stdout.buffer.write(hide_token(route, json.dumps(found).encode()))
+    serve_request(PullSearch, search_pulls)
 
 
-async def search_pulls(
-    route: ForgeRoute, conversations: Sequence[Sequence[str]], timeout_s: float
-) -> list[_Found | None]:
-    """After a failure or the timeout, the remaining conversations are unknown."""
-    found: list[_Found | None] = [None] * len(conversations)
-    with contextlib.suppress(ForgeError, TimeoutError), convert_shape_errors(route):
-        async with asyncio.timeout(timeout_s), open_forge(route) as forge:
+async def search_pulls(search: PullSearch) -> list[Result | None]:
+    """Return a result for each conversation. After a failure or the timeout, the rest are None."""
+    found: list[Result | None] = [None] * len(search.conversations)
+    with contextlib.suppress(ForgeError, TimeoutError), convert_shape_errors(search.route):
+        async with asyncio.timeout(search.timeout_s), open_forge(search.route) as forge:
             open_pulls = await forge.list_open_pulls()
-            for index, branches in enumerate(conversations):
+            for index, branches in enumerate(search.conversations):
                 pull = await _find_pull(forge, branches, open_pulls)
-                found[index] = {"pull_number": 0}
+                found[index] = Result()
                 if pull:
-                    found[index] = {"pull_number": pull.number, "pull_url": pull.url}
+                    found[index] = Result(pull_number=pull.number, pull_url=pull.url)
     return found
 
 

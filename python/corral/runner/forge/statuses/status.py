@@ -6,10 +6,10 @@ cannot disagree.
 
 import textwrap
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from corral.runner.forge import named_json
 from corral.runner.forge.facts import Check, CheckState, Comment, Pull, ReviewVerdict
 
 REASON_MAX_CHARS: Final = 300
@@ -43,11 +43,12 @@ class Facts(NamedTuple):
     pushed: Sequence[str] = ()  # the commits that Corral has pushed to the branch
 
 
-class Status(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Status:
     """A summary of a commit and its pull request: the checks, any conflict, and the reviews.
 
     The tuples hold the names of checks, or the logins of reviewers who may write the repository. It
-    is stored by `named_json`, so a new field needs a default.
+    is stored, so a new field needs a default.
     """
 
     commit: str
@@ -125,11 +126,6 @@ def identify_failures(checks: Sequence[Check]) -> set[tuple[str, str]]:
     """Return the checks that ran and failed, in a form that is the same on every branch."""
     failures = _select_checks(checks, CheckState.FAILED)
     return {(one.origin, one.base_name or one.name) for one in failures if one.has_started}
-
-
-def parse_status(values: Sequence[Any]) -> Status:
-    """Read a status from its JSON array. Raises `TypeError` or `ValueError` if it is malformed."""
-    return named_json.decode(Status, values)
 
 
 def _combine_checks(checks: Sequence[Check] | None) -> ChecksResult:

@@ -1,8 +1,8 @@
 """What the runner remembers of a home's branches."""
 
-import json
 from unittest.mock import AsyncMock
 
+from corral.core import codec
 from corral.runner.forge import conversations
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.records.journal import Entry, Step, record_intent
@@ -36,7 +36,7 @@ async def test_a_repeated_push_revives_a_branch_that_the_server_lacked(tmp_path,
     route = enter_home(Channel(tmp_path / "channels", "chat"), "owner")
     push = Entry(Step.PUSHING, "corral/own", "1" * 40)
     git = AsyncMock()
-    git.read_output.return_value = json.dumps({push.branch: Status(commit="")})
+    git.read_output.return_value = codec.encode({push.branch: Status(commit="")})
     lookups = Lookups(git)
     record_intent(route["journal"], push)
     await lookups.ask(route, [push.branch], wants_checks=False)

@@ -1,0 +1,52 @@
+"""The requests for the child processes that ask a forge, and a child's side of the exchange.
+
+A child is always of the runner's release, so these formats can change freely.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from corral.core import codec
+from corral.runner.forge.routes import hide_token
+from corral.runner.protocol.forge_route import ForgeRoute
+
+
+class BranchQuery(NamedTuple):
+    """Asks for each branch's `Status`."""
+
+    route: ForgeRoute
+    branches: Sequence[str]
+    wants_checks: bool
+    timeout_s: float
+
+
+class PullSearch(NamedTuple):
+    """Asks for each conversation's pull request."""
+
+    route: ForgeRoute
+    conversations: Sequence[Sequence[str]]  # the known branches of each
+    timeout_s: float
+
+
+class IssueQuery(NamedTuple):
+    """Asks for each issue's `IssueFacts`."""
+
+    route: ForgeRoute
+    branches: Mapping[int, Sequence[str]]  # those of its earlier tasks, by the issue's number
+    timeout_s: float
+
+
+class _HasRoute(Protocol):
+    @property
+    def route(self) -> ForgeRoute: ...
+
+
+def serve_request[Request: _HasRoute](
+    kind: type[Request], handle: Callable[[Request], Coroutine[Any, Any, object]]
+) -> None:
+    """Read one request from standard input, and print its result without the token."""
+    request = codec.convert(codec.parse(sys.stdin.read()), kind)
+    result = asyncio.run(handle(request))
+    sys.stdout.buffer.write(hide_token(request.route, codec.encode(result).encode()))
