@@ -99,14 +99,24 @@ let
     value = options.user;
   }) cowboy.agents;
 
-  # Only a bridge on this host knows that it must give these agents a budget.
-  budgetWarnings = lib.optionals (!config.services.a2a-bridge.enable) (
-    map (
-      agent:
-      "services.cowboy.agents.${agent.name}: people on its forge can start work, which only a "
-      + "bridge's unprompted_budget limits; set one on the bridge's host"
-    ) (lib.filter derived.obeysForge (lib.attrValues derived.agents))
-  );
+  # Only a bridge on this host knows that it must give these agents a budget, and only by their URL.
+  bridge = config.services.a2a-bridge;
+  hasBudget =
+    agent:
+    let
+      isLimited =
+        ghost: lib.defaultTo bridge.settings.unprompted_budget ghost.unprompted_budget != null;
+      limits =
+        ghost:
+        lib.elem ghost.url (derived.urls agent.name) || ghost.name == agent.name && isLimited ghost;
+    in
+    bridge.enable && lib.any limits (lib.attrValues bridge.agents);
+  lacksBudget = agent: derived.obeysForge agent && !hasBudget agent;
+  budgetWarnings = map (
+    agent:
+    "services.cowboy.agents.${agent.name}: people on its forge can start work, which only a "
+    + "bridge's unprompted_budget limits; set one on the bridge's host"
+  ) (lib.filter lacksBudget (lib.attrValues derived.agents));
 in
 {
   config = lib.mkIf cfg.enable {

@@ -161,3 +161,13 @@ def test_a_host_without_the_bridge_says_where_the_budget_belongs():
     warnings = hosts.one(host(f"{STEERED} services.a2a-bridge.enable = false;"), "config.warnings")
     warned = [text.partition(":")[0] for text in warnings if "unprompted_budget" in text]
     assert warned == ["services.cowboy.agents.fix", "services.cowboy.agents.label"]
+
+
+def test_so_does_a_host_whose_bridge_has_the_agent_at_another_address():
+    moved = """services.a2a-bridge.agents = {
+      fix.url = "https://agents.example.org/a2a/fix/";
+      label = { url = "https://agents.example.org/a2a/label/"; unprompted_budget.cost = 5; };
+    };"""
+    warnings = hosts.one(host(f"{STEERED} {moved}"), "config.warnings")
+    warned = [text.partition(":")[0] for text in warnings if "unprompted_budget" in text]
+    assert warned == ["services.cowboy.agents.fix"]
