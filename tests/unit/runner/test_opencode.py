@@ -83,6 +83,13 @@ def test_a_denial_in_its_settings_stays(configure, file, effects):
         assert [decide(configure(file), action, line) for line in ("rm a", "git log")] == effects
 
 
+def test_a_denial_also_stays_under_the_operators_wildcard(configure):
+    own = {"permission": {"bash": {"rm *": "deny"}, "read": {"*.env": "deny"}}}
+    config = configure(own, **{PERMISSION: '{"*": "ask"}'})
+    assert [decide(config, "read", name) for name in ("a.env", "a.py")] == ["deny", "ask"]
+    assert [decide(config, "shell", line) for line in ("rm a", "ls")] == ["deny", "ask"]
+
+
 def test_it_asks_before_it_reads_a_folder_that_its_settings_do_not_name(configure, tmp_path):
     config = configure({"permission": {"external_directory": {"~/data/*": "allow"}}})
     assert decide(config, "external_directory", f"{tmp_path}/.ssh/*") == "ask"

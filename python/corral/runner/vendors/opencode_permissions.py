@@ -44,6 +44,9 @@ def add_rules(
     for action in given:
         chosen = [(rule.resource, rule.effect) for rule in wanted if rule.action == action]
         patterns[action] = _keep_denials(chosen, _select(own, action))
+    for action in (rule.action for rule in own if rule.effect == "deny"):
+        if action not in given and (chosen := _select(wanted, action)):  # by a wildcard
+            patterns[action] = _keep_denials(chosen, _select(own, action))
     patterns |= {tool: [("*", "deny")] for tool in _DENIED_TOOLS}
     rules = [
         Rule(_disguise(name), _HOME.sub(lambda _: home, resource), effect)
