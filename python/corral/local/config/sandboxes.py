@@ -203,6 +203,7 @@ def complete_plan(agent: OwnAgent) -> SandboxPlan:
     return replace(
         plan,
         forges=None,  # only the runner has the tokens
+        network=plan.network and replace(plan.network, of_remotes=None),  # 0.11 would refuse it
         variables={**plan.variables, **variables},
         helpers=(*plan.helpers, tuple(agent.runner["command"])),
         needed=tuple(visibility.list_named_paths(agent.runner, variables)),

@@ -79,7 +79,7 @@ def _check_refusals(name: str, plan: SandboxPlan) -> list[Finding]:
     if plan.network is None:
         return []
     log = plan.network.records.with_suffix(REFUSALS_SUFFIX)
-    allowed = parse_entries(plan.network.narrow_for_token().hosts)
+    allowed = parse_entries(plan.network.hosts)
     refused = refusals.read_refusals(log, time.time() - refusals.REPORTED_S)
     counts = Counter(refusals.shorten_host(host) for host in refused if host not in allowed)
     if not counts:

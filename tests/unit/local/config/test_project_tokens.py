@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from corral.core.errors import CorralError
-from corral.local.config import description, isolation, key_copies
+from corral.local.config import description, isolation, key_copies, sandboxes
 from corral.local.sandbox.push_access import parse_server
 from corral.local.service import main as service
 from corral.local.stack import unit_file
@@ -233,6 +233,15 @@ def test_a_remote_without_a_token_opens_its_host_only_elsewhere(configure, shop,
     assert plan.network.hosts == ("github.com:22",)
     assert plan.network.narrow_for_token().hosts == ()
     assert "plain has no token, so its remotes open github.com:22, except in projects" in told
+
+
+def test_the_stored_plan_has_no_key_that_a_rollback_refuses(configure, shop):
+    run_script("git remote add upstream git@github.com:big/shop", shop)
+    agent = configure(f"{FLAGS} --project=plain=~/shop {AGENT}").description.agents["scout"]
+    stored = sandboxes.complete_plan(agent).format_json()
+    for key in ("of_remotes", "upstream_urls"):
+        assert key in agent.sandbox_plan.format_json()
+        assert key not in stored
 
 
 @pytest.mark.suite("ci")
