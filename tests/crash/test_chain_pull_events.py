@@ -17,6 +17,7 @@ from corral.bridge.ledger.database import connection
 from corral.bridge.ledger.queue import automatic_retries
 from corral.core.wire import chats
 from corral.core.wire.pulls import EventKind, PullEvent
+from corral.core.wire.run_facts import RunFacts
 from corral.core.wire.status_facts import FACTS_FIELD, StatusFacts
 from corral.gateway.crashpoints import LATE
 from corral.local.servers.wait import until_async
@@ -73,7 +74,7 @@ class Runner:
         )
         entry = self.route | {"slot": "late", "outcome": "completed", "content": f"News {name}."}
         entry["message_id"] = f"{AGENT}.{SOURCE}.0.1-{next(NUMBERS)}"
-        entry[FACTS_FIELD] = StatusFacts(pull_event=event).encode()
+        entry[FACTS_FIELD] = StatusFacts(carried=RunFacts(pull_event=event).to_json()).encode()
         await self.redis.xadd(self.outbox, entry)
 
     async def fail_turn(self, event):

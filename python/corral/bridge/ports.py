@@ -14,9 +14,7 @@ from corral.core.chat.commands import AgentKind
 from corral.core.wire.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
 from corral.core.wire.chats import Chat
 from corral.core.wire.costs import TaskCost
-from corral.core.wire.issues import LabelEvent
-from corral.core.wire.issues import Result as IssueResult
-from corral.core.wire.pulls import PullEvent
+from corral.core.wire.run_facts import NO_FACTS, RunFacts
 from corral.core.wire.status_facts import Failure, Todo
 from corral.core.wire.waits import Wait
 
@@ -64,9 +62,8 @@ class TaskView:
     failure: Failure | None = None  # what `notice` says; up to release 0.5, only a text was stored
     todo: Todo | None = None
     reports_progress: bool | None = None  # None: the agent does not say
-    own_turns: int = 0  # of late output: the turns that its agent has started by itself
     auto_continue: bool = False  # the agent says that it has this setting
-    issue_result: IssueResult | None = None
+    facts: RunFacts = NO_FACTS
     approval_id: str | None = field(default=None, compare=False)  # stays after an unclear answer
 
 
@@ -260,10 +257,8 @@ class LateTask:
     follows_message: str
     after_reply: bool
     user: str
-    pull_event: PullEvent | None = None
-    pull_notice: str = ""  # that event's text
-    label_event: LabelEvent | None = None
-    label_notice: str = ""  # likewise
+    facts: RunFacts = NO_FACTS
+    notice: str = ""  # the text of an event among them
     cost_report: TaskCost | None = None  # if it carries nothing else
 
 

@@ -27,8 +27,6 @@ from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.chats import Chat, derive_channel
 from corral.core.wire.costs import TaskCost
-from corral.core.wire.issues import LabelEvent
-from corral.core.wire.pulls import PullEvent
 from corral.core.wire.waits import STARTED, Stopped, Wait, parse_wait
 
 _SEALED: Final = b"key1"  # starts a keyed fingerprint
@@ -216,11 +214,9 @@ class LateTask:
     follows_message: str
     after_reply: bool
     user: str
-    pull_event: PullEvent | None = None
-    pull_notice: str = ""  # that event's text
-    label_event: LabelEvent | None = None
-    label_notice: str = ""  # likewise
-    cost_report: TaskCost | None = None  # if it carries nothing else
+    facts: Mapping[str, object]  # the runner's
+    text: str  # its start, if it has facts
+    task_cost: TaskCost | None
 
 
 def late_task_id(agent: str, turn_id: str) -> str:

@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Final
 
 from corral.core.sqlite import SqliteReader, load_sql
-from corral.core.wire import costs, pulls, status_facts
+from corral.core.wire import costs, pulls, run_facts, status_facts
 from corral.gateway import domain, store
 from corral.gateway.domain import Answer, LateTask, State
 from corral.gateway.store import Caller
@@ -38,7 +38,7 @@ def apply_answer(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> Resul
         return Result.REPEATED
     if existing is not None:
         return Result.REPEATED
-    facts = status_facts.decode(answer.facts)
+    facts = run_facts.read(status_facts.decode(answer.facts).carried)  # an event has its own route
     if facts.pull_event:
         followed = _follow_channel(conn, answer, followed, now_ms)
     elif facts.label_event:
@@ -94,8 +94,6 @@ async def list_tasks(
 
 
 def _parse_row(row: sqlite3.Row) -> LateTask:
-    facts = status_facts.decode(row["facts"])
-    event = facts.pull_event
     return LateTask(
         sequence=row["sequence"],
         task_id=row["task_id"],
@@ -106,9 +104,7 @@ def _parse_row(row: sqlite3.Row) -> LateTask:
         follows_message=row["follows_message"],
         after_reply=bool(row["after_reply"]),
         user=row["user"],
-        pull_event=event,
-        pull_notice=row["text"] if event else "",
-        label_event=facts.label_event,
-        label_notice=row["text"] if facts.label_event else "",
-        cost_report=costs.decode(row["task_cost"]) if facts.is_cost_report else None,
+        facts=status_facts.decode(row["facts"]).carried,
+        text=row["text"],
+        task_cost=costs.decode(row["task_cost"]),
     )

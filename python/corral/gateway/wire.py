@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from corral.core.text import has_control, is_storable
-from corral.core.wire import a2a, chats, costs, status_facts, waits
+from corral.core.wire import a2a, chats, costs, run_facts, status_facts, waits
 from corral.core.wire.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
 from corral.core.wire.decisions import APPROVAL_KEY as APPROVAL_KEY  # noqa: PLC0414  re-exported
 from corral.core.wire.schedule_requests import CONTEXT_KEY
@@ -405,13 +405,15 @@ def _build_metadata(task: Task) -> dict[str, Any]:
 
 def _describe_contents(task: LateTask) -> dict[str, object]:
     """Return what spares the client from reading the task."""
-    if task.cost_report:
-        return {"costReport": asdict(task.cost_report)}
-    if task.label_event:
-        return {"labelEvent": asdict(task.label_event), "labelNotice": task.label_notice}
-    if task.pull_event is None:
-        return {}
-    return {"pullEvent": asdict(task.pull_event), "pullNotice": task.pull_notice}
+    contents: dict[str, object] = {"facts": task.facts} if task.facts else {}
+    known = run_facts.read(task.facts)
+    if known.is_cost_report and task.task_cost:
+        return contents | {"costReport": asdict(task.task_cost)}
+    if known.label_event:
+        return contents | {"labelEvent": task.facts["label_event"], "labelNotice": task.text}
+    if known.pull_event:
+        return contents | {"pullEvent": task.facts["pull_event"], "pullNotice": task.text}
+    return contents
 
 
 def build_late_page(tasks: list[LateTask], listing: Listing) -> dict[str, Any]:

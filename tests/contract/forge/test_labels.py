@@ -8,7 +8,7 @@ import pytest
 
 from corral.core import codec
 from corral.core.clock import wall_ms
-from corral.core.wire.issues import decode_label_event
+from corral.core.wire import run_facts
 from corral.local.servers.wait import until
 from corral.runner.follow import poll_failures
 from corral.runner.follow.labels import poll_main, poller
@@ -61,7 +61,7 @@ class Watch:
         return "turn"
 
     def add(self, late):
-        event = decode_label_event(late.result.label_event)
+        event = run_facts.read(late.result.facts).label_event
         self._events.append((event.kind, event.number))
         self.ids.append(event.id)
         self.handed_over_s = event.handed_over_s

@@ -6,9 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from corral.core import codec
 from corral.core.wire.a2a import LATE_OUTPUT_URI
 from corral.core.wire.issues import LabelEvent, LabelKind, read_label_event
-from corral.core.wire.pulls import EventKind, PullEvent, read_event
+from corral.core.wire.pulls import EventKind, PullEvent
+from corral.core.wire.run_facts import RunFacts
 from corral.core.wire.status_facts import StatusFacts
 from corral.gateway import relay
 from tests.contract.gateway.test_conversations import NUMBERS, ends, serving, status_text
@@ -70,13 +72,19 @@ async def test_each_output_is_one_task_of_the_same_client_and_context(ends):
 async def test_an_event_of_a_pull_request_outlives_all_tasks_of_its_channel(ends):
     entry = await asked(ends)
     event = PullEvent(id="e1", kind=EventKind.TURN, pull="p", number=12, audience=("ann",))
-    fields = {"corral_facts": StatusFacts(pull_event=event).encode(), "channel": entry["channel"]}
+    fields = {
+        "corral_facts": StatusFacts(carried=RunFacts(pull_event=event).to_json()).encode(),
+        "channel": entry["channel"],
+    }
     for thread in ("", "purged"):
         await post(ends, entry | {"thread": thread}, "A check failed.", **fields)
         await post(ends, entry | {"thread": thread}, "stranger", **fields | {"channel": "other"})
         await post(ends, entry | {"thread": thread}, "no event", channel=entry["channel"])
         (task,) = await listed(ends)
-        assert (read_event(task["pullEvent"]), task["pullNotice"]) == (event, "A check failed.")
+        assert (codec.convert(task["pullEvent"], PullEvent), task["pullNotice"]) == (
+            event,
+            "A check failed.",
+        )
         assert (await ends.call("GetTask", id=task["id"]))["contextId"] == "room"
         ends.gateway.limits = replace(ends.gateway.limits, retention_s=-1)
         await ends.gateway.sweep()
@@ -86,7 +94,7 @@ async def test_an_event_of_a_pull_request_outlives_all_tasks_of_its_channel(ends
 @pytest.mark.suite("ci")
 async def test_a_labels_event_needs_no_task_and_is_listed_only_on_request(ends):
     event = LabelEvent(id="e1", kind=LabelKind.ADDED, project="shop", repository="r1", number=12)
-    facts = StatusFacts(label_event=event).encode()
+    facts = StatusFacts(carried=RunFacts(label_event=event).to_json()).encode()
     await post(ends, {"thread": "", "sender": ""}, "Labelled.", corral_facts=facts)
     assert await listed(ends) == []
     page = await ends.call("ListTasks", **{LATE_OUTPUT_URI: {"after": "0", "labelEvents": True}})

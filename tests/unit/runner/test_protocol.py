@@ -126,6 +126,7 @@ PREPARE: dict[str, Any] = {
     "session": "00",
     "resumed": False,
     "traceparent": None,
+    "waited_ms": 0,
 }
 
 
@@ -159,7 +160,7 @@ PREPARE: dict[str, Any] = {
         (encoded(op="hello", protocol=-1, agent="a", ledger="l"), "protocol"),
         (encoded(op="query", turns={}), "turns"),
         (encoded(op="query", turns=[[TURN]]), "turns"),
-        (encoded(op="query", turns=[[TURN, "1"]]), "attempt"),
+        (encoded(op="query", turns=[[TURN, "1"]]), "turns"),
     ],
 )
 def test_a_bad_request_is_refused_and_the_error_names_its_key(line: bytes, key: str) -> None:

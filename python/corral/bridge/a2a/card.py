@@ -20,8 +20,8 @@ from corral.core.text import storable
 from corral.core.wire import a2a, commands, issues, waits
 from corral.core.wire.pulls import PULLS_URI
 from corral.core.wire.schedule_requests import CONTEXT_KEY
-from corral.core.wire.status_facts import read_number
 from corral.core.wire.steering import STEERING_URI
+from corral.core.wire.values import NUMBER_MAX, read_number
 from corral.core.wire.work import WORK_URI
 
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
@@ -158,7 +158,7 @@ def _read_processes(extensions: list[dict[str, Any]]) -> int:
     for extension in extensions:
         if extension["uri"] == issues.ISSUES_URI:
             stated = as_dict(extension, "params").get(issues.PROCESSES_PARAMETER)
-            return read_number(stated, issues.NUMBER_MAX) or 1
+            return read_number(stated, NUMBER_MAX) or 1
     return 0
 
 

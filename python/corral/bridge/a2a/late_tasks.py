@@ -10,7 +10,7 @@ from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.ports import LateTask
 from corral.core.text import has_control, is_storable, storable
-from corral.core.wire import a2a, costs, issues, pulls
+from corral.core.wire import a2a, costs, pulls, run_facts
 
 PAGE_SIZE: Final = 50
 WAIT_S: Final = 20
@@ -41,6 +41,10 @@ def parse_page(result: dict[str, Any], after: int) -> list[LateTask]:
             raise BadResponseError("a2a_answer_bad_shape")
         after = int(cursor)
         user = urllib.parse.unquote(_read_id(late.get("user")))
+        # Release 0.11 lists no `facts`, so each event also has a key of its own.
+        events = {"pull_event": late.get("pullEvent"), "label_event": late.get("labelEvent")}
+        facts = run_facts.read({**as_dict(late, "facts"), **events})
+        notice = late.get("labelNotice" if facts.label_event else "pullNotice", "")
         tasks.append(
             LateTask(
                 cursor=after,
@@ -50,18 +54,12 @@ def parse_page(result: dict[str, Any], after: int) -> list[LateTask]:
                 follows_message=_read_id(late.get("followsMessageId")),
                 after_reply=late.get("afterReply") is True,
                 user=_read_id(user),  # decoding may have produced control characters
-                pull_event=pulls.read_event(late.get("pullEvent")),
-                pull_notice=_read_notice(late.get("pullNotice", "")),
-                label_event=issues.read_label_event(late.get("labelEvent")),
-                label_notice=_read_notice(late.get("labelNotice", "")),
+                facts=facts,
+                notice=storable(str(notice)[: pulls.NOTICE_MAX_CHARS]),
                 cost_report=costs.from_json(late.get("costReport")),
             )
         )
     return tasks
-
-
-def _read_notice(value: object) -> str:
-    return storable(str(value)[: pulls.NOTICE_MAX_CHARS])
 
 
 def _read_id(value: object) -> str:

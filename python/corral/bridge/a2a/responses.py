@@ -16,7 +16,7 @@ from corral.bridge.a2a import chunks, content
 from corral.bridge.a2a.chunks import Joining, Piece
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
 from corral.core.text import has_control, storable, without_control
-from corral.core.wire import a2a, costs, decisions, status_facts, waits
+from corral.core.wire import a2a, costs, decisions, run_facts, status_facts, waits
 
 ID_MAX_CHARS: Final = 512
 NAME_MAX_CHARS: Final = 255
@@ -160,8 +160,7 @@ def parse_task(
         failure=facts.failure,
         todo=facts.todo,
         reports_progress=facts.reports_progress,
-        issue_result=facts.issue_result,
-        own_turns=facts.own_turns or 0,
+        facts=run_facts.read(facts.carried),
         auto_continue=bool(facts.auto_continue),
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]

@@ -4,7 +4,8 @@ import re
 from typing import Final, NamedTuple
 
 from corral.core.chat.grammar import parse_message
-from corral.core.wire.issues import NUMBER_MAX, NUMBERS_MAX
+from corral.core.wire.issues import NUMBERS_MAX
+from corral.core.wire.values import NUMBER_MAX
 
 USAGE: Final = (
     "Nothing was started. Write the issues' numbers or links, and any instructions after a colon: "

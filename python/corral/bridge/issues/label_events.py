@@ -57,7 +57,7 @@ async def admit_event(
         elif event.kind is LabelKind.ADDED:
             await _accept(connection, ghost, event, chat)
         else:
-            await _add_notice(connection, ghost, event, chat, task.label_notice)
+            await _add_notice(connection, ghost, event, chat, task.notice)
         crashpoint(WRITTEN)
     crashpoint(ADMITTED)
     return result

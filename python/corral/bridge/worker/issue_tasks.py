@@ -62,7 +62,7 @@ async def _wait_for_process(run: JobRun, processes: int) -> None:
 
 async def record_pull(run: JobRun, view: ports.TaskView) -> None:
     """Store the pull request that any turn of a task's conversation names."""
-    result = view.issue_result
+    result = view.facts.issue_result
     if run.job.issue and result and result.pull_number:
         values = (run.job.issue, result.pull_number, result.pull_url)
         await run.lease.read_with(lambda ledger: ledger.execute(SQL["record_pull"], *values))
@@ -71,7 +71,7 @@ async def record_pull(run: JobRun, view: ports.TaskView) -> None:
 async def record_result(run: JobRun, view: ports.TaskView, together: Sequence[Change]) -> bool:
     """Store the task's pull request. Return True after ending a job that has met an obstacle."""
     await record_pull(run, view)
-    result = view.issue_result
+    result = view.facts.issue_result
     if result is None or result.obstacle is None:
         return False
     if run.job.origin not in ISSUE_ORIGINS or view.state not in ports.TASK_ENDED:

@@ -68,7 +68,7 @@ def _parse_item(item: object) -> Attachment:
     name = _check_text(item.get("name") or "", "name", LABEL_MAX_CHARS)
     media_type = _check_text(item.get("media_type") or "", "media_type", LABEL_MAX_CHARS)
     if "data" in item:
-        _check_depth(item["data"])
+        check_depth(item["data"])
         text = json.dumps(item["data"], ensure_ascii=False, allow_nan=False, separators=(",", ":"))
         return Attachment("data", text.encode(), name, media_type)
     if "url" in item:
@@ -78,7 +78,8 @@ def _parse_item(item: object) -> Attachment:
     return Attachment("base64", base64.b64decode(encoded, validate=True), name, media_type)
 
 
-def _check_depth(data: object) -> None:
+def check_depth(data: object) -> None:
+    """Raises `AttachmentError` if parsed JSON is nested too deeply for some reader."""
     level = [data]
     for _ in range(DATA_MAX_DEPTH):
         children: list[object] = []

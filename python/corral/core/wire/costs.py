@@ -3,16 +3,17 @@
 It is a total, so it may be repeated or lost on its way: each reader keeps the greatest.
 """
 
-import json
-from dataclasses import asdict, dataclass
-from typing import Final
+from dataclasses import dataclass, replace
+from typing import Annotated, Final
 
-from corral.core.wire.status_facts import read_number
+from corral.core import codec
+from corral.core.wire.values import OptionalFlag, read_number
 
 TASK_COST_FIELD: Final = "corral_task_cost"  # of an outbox entry
 TASK_COST_KEY: Final = "urn:corral:a2a:task-cost:1"  # in an A2A task's metadata
 TASK_MAX_CHARS: Final = 256
 MICROS_MAX: Final = 10**15
+_Micros = Annotated[int, lambda value: read_number(value, MICROS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,10 +21,10 @@ class TaskCost:
     """The total of a request with its retries, answers, own turns and background work."""
 
     task: str  # its `Chat.task`, or else a name that the runner has chosen
-    micros: int  # millionths of a US dollar, or of the currency that the agent reports
-    has_unpriced: bool = False  # it leaves out calls whose price is unknown
-    is_guess: bool = False  # some calls count at a price that is not their own
-    billed_micros: int = 0  # the part that the proxy has counted on an API key, and could price
+    micros: _Micros  # millionths of a US dollar, or of the currency that the agent reports
+    has_unpriced: OptionalFlag = False  # it leaves out calls whose price is unknown
+    is_guess: OptionalFlag = False  # some calls count at a price that is not their own
+    billed_micros: _Micros = 0  # what the proxy has counted on an API key, and could price
 
     @property
     def amount(self) -> float:
@@ -34,31 +35,19 @@ class TaskCost:
         return self.billed_micros / 1_000_000
 
     def encode(self) -> str:
-        return json.dumps(asdict(self), separators=(",", ":"))
+        return codec.encode(self)
 
 
 def from_json(value: object) -> TaskCost | None:
     """Read a parsed object. An invalid one counts as absent."""
-    if not isinstance(value, dict):
+    cost = codec.convert_or_none(value, TaskCost)
+    if cost is None or not cost.task.isprintable() or not 0 < len(cost.task) <= TASK_MAX_CHARS:
         return None
-    task = value.get("task")
-    if not isinstance(task, str) or not task.isprintable() or not 0 < len(task) <= TASK_MAX_CHARS:
-        return None
-    micros = read_number(value.get("micros"), MICROS_MAX)
-    return TaskCost(
-        task,
-        micros,
-        has_unpriced=value.get("has_unpriced") is True,
-        is_guess=value.get("is_guess") is True,
-        billed_micros=min(read_number(value.get("billed_micros"), MICROS_MAX), micros),
-    )
+    return replace(cost, billed_micros=min(cost.billed_micros, cost.micros))
 
 
 def decode(field: bytes | str | None) -> TaskCost | None:
-    try:
-        return from_json(json.loads(field)) if field else None
-    except ValueError, RecursionError:
-        return None
+    return from_json(codec.parse(field))
 
 
 def keep_greatest(known: TaskCost | None, reported: TaskCost) -> TaskCost:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Final
 
+from corral.core import codec
 from corral.core.wire import issues
 
 QUERY: Final = f"{issues.QUERY}-pulls"
@@ -34,30 +35,18 @@ class PullReport:
     results: Sequence[issues.Result | None]
 
     def encode(self) -> str:
-        return json.dumps([asdict(result) if result else None for result in self.results])
+        return codec.encode(self.results)
 
 
 def decode_query(text: str) -> PullQuery | None:
     """Return None unless all of the text is a query."""
     command, _, arguments = text.partition(" ")
-    if command != QUERY:
-        return None
-    match _parse(arguments):
-        case {"project": str(project), "repository": str(repository)}:
-            return PullQuery(project, repository)
-    return None
+    return codec.convert_or_none(codec.parse(arguments), PullQuery) if command == QUERY else None
 
 
 def decode_report(text: str, count: int) -> PullReport | None:
     """Return None unless the text is a report on `count` conversations."""
-    values = _parse(text)
+    values = codec.parse(text)
     if not isinstance(values, list) or len(values) != count:
         return None
-    return PullReport([issues.read_result(value) for value in values])
-
-
-def _parse(text: str) -> object:
-    try:
-        return json.loads(text)
-    except ValueError, RecursionError:
-        return None
+    return PullReport([codec.convert_or_none(value, issues.Result) for value in values])

@@ -9,24 +9,27 @@ A task's *hand-over* is its `!issue` or its label. Its time is in Unix seconds o
 because the runner compares it with the times of comments. It is 0 if it is unknown.
 """
 
-import json
-import re
-from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import Annotated, Final
 
-from corral.core.text import storable
+from corral.core import codec
+from corral.core.wire.values import FilledId, Flag, Id, Number, PositiveNumber, Text, require_number
 
 ISSUES_URI: Final = "urn:corral:a2a:issues:1"  # a card extension
 PROCESSES_PARAMETER: Final = "processesMax"
 QUERY: Final = "/corral-issues"
 NUMBERS_MAX: Final = 50
-NUMBER_MAX: Final = 2**31 - 1
-TEXT_MAX_CHARS: Final = 400
 TIME_MAX_S: Final = 2**35
-_ID: Final = re.compile("[a-z0-9_]{0,64}")
-_INVALID: Final = (ValueError, LookupError, TypeError, OverflowError, RecursionError)
+
+
+def read_time(value: object) -> int:
+    """Return a time in Unix seconds. A missing or invalid one is 0, which grants the least."""
+    return int(value) if isinstance(value, int | float) and 0 < value < TIME_MAX_S else 0
+
+
+Time = Annotated[int, read_time]
 
 
 class IssueState(StrEnum):
@@ -41,41 +44,41 @@ class IssueState(StrEnum):
 class Entry:
     """One issue in a report. `title` is the forge's text."""
 
-    number: int
+    number: PositiveNumber
     state: IssueState
-    title: str = ""
-    digest: str = ""  # of its title and description; empty if its author is a writer
-    open_pull: int = 0  # the number of an open pull request from one of its tasks
-    is_other_home: bool = False  # that pull request is another home's, so no chat here may name it
+    title: Text = ""
+    digest: Id = ""  # of its title and description; empty if its author is a writer
+    open_pull: Number = 0  # the number of an open pull request from one of its tasks
+    is_other_home: Flag = False  # that pull request is another home's, so no chat here may name it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
     """The reply to a query, about the project of the chat's `place`."""
 
-    project: str = ""
-    repository: str = ""  # the runner's id of it, which is the same in every project and home
-    url: str = ""  # of the repository's web page, with which links to its issues begin
-    entries: Sequence[Entry] = ()
-    refusal: str = ""  # Corral's sentence on why no issue can be taken, such as a missing token
-    forge_time_s: int = 0  # when the issues were read, by the forge's clock
+    project: Text = ""
+    repository: Id = ""  # the runner's id of it, which is the same in every project and home
+    url: Text = ""  # of the repository's web page, with which links to its issues begin
+    entries: Annotated[tuple[Entry, ...], lambda value: list(value[:NUMBERS_MAX])] = ()
+    refusal: Text = ""  # Corral's sentence on why no issue can be taken, such as a missing token
+    forge_time_s: Time = 0  # when the issues were read, by the forge's clock
 
     def encode(self) -> str:
-        return _encode(self)
+        return codec.encode(self)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assignment:
     """The issue that a conversation is for. Every message of that conversation has it."""
 
-    project: str
-    repository: str
-    number: int
-    digest: str = ""  # if set, the task starts only while the issue still has it
-    by_label: bool = False  # it has a follow-up turn's rights, and starts only with its label
-    starts: bool = False  # this message begins the task, and is neither a retry nor a reply
-    continues: bool = False  # it begins again, in the conversation of a stopped or paused task
-    handed_over_s: int = 0
+    project: Text
+    repository: Id
+    number: PositiveNumber
+    digest: Id = ""  # if set, the task starts only while the issue still has it
+    by_label: Flag = False  # it has a follow-up turn's rights, and starts only with its label
+    starts: Flag = False  # this message begins the task, and is neither a retry nor a reply
+    continues: Flag = False  # it begins again, in the conversation of a stopped or paused task
+    handed_over_s: Time = 0
 
 
 class Obstacle(StrEnum):
@@ -94,12 +97,9 @@ class Obstacle(StrEnum):
 class Result:
     """What a turn in a task's conversation came to. With an obstacle, the bridge words it."""
 
-    obstacle: Obstacle | None = None
-    pull_number: int = 0  # of the pull request that the conversation has opened
-    pull_url: str = ""
-
-    def encode(self) -> str:
-        return _encode(self)
+    obstacle: Annotated[Obstacle | None, lambda value: Obstacle(value) if value else None] = None
+    pull_number: Number = 0  # of the pull request that the conversation has opened
+    pull_url: Text = ""
 
 
 class LabelKind(StrEnum):
@@ -112,16 +112,13 @@ class LabelKind(StrEnum):
 class LabelEvent:
     """News of a project's `issue_label`. A repeat has the same `id`."""
 
-    id: str  # derived from the forge's event
+    id: FilledId  # derived from the forge's event
     kind: LabelKind
-    project: str
-    repository: str
-    number: int = 0  # 0 in a notice about several issues
-    owner: str = ""  # the project's `issue_owner`, if that is set
-    handed_over_s: int = 0
-
-    def encode(self) -> str:
-        return _encode(self)
+    project: Text
+    repository: Id
+    number: Number = 0  # 0 in a notice about several issues
+    owner: Text = ""  # the project's `issue_owner`, if that is set
+    handed_over_s: Time = 0
 
 
 def encode_query(numbers: Sequence[int]) -> str:
@@ -134,127 +131,17 @@ def decode_query(text: str) -> list[int] | None:
     if command != QUERY or len(words) > NUMBERS_MAX:
         return None
     try:
-        return [_read_number(int(word), least=1) for word in words]
+        return [require_number(word, least=1) for word in words]
     except ValueError:
         return None
 
 
 def decode_report(text: str) -> Report | None:
     """Return None unless all of the text is a report."""
-    try:
-        value = json.loads(text)
-        return Report(
-            project=_read_text(value["project"]),
-            repository=_read_id(value["repository"]),
-            url=_read_text(value["url"]),
-            entries=tuple(map(_read_entry, value["entries"][:NUMBERS_MAX])),
-            refusal=_read_text(value["refusal"]),
-            forge_time_s=read_time(value, "forge_time_s"),
-        )
-    except _INVALID:
-        return None
+    return codec.convert_or_none(codec.parse(text), Report)
 
 
-def _read_entry(value: Any) -> Entry:
-    return Entry(
-        number=_read_number(value["number"], least=1),
-        state=IssueState(value["state"]),
-        title=_read_text(value["title"]),
-        digest=_read_id(value["digest"]),
-        open_pull=_read_number(value["open_pull"]),
-        is_other_home=value["is_other_home"] is True,
-    )
-
-
-def read_assignment(value: Any) -> Assignment | None:
+def read_label_event(value: object) -> LabelEvent | None:
     """Read a parsed object. Return None unless all of it is valid."""
-    try:
-        return Assignment(
-            project=_read_text(value["project"]),
-            repository=_read_id(value["repository"]),
-            number=_read_number(value["number"], least=1),
-            digest=_read_id(value["digest"]),
-            by_label=value["by_label"] is True,
-            starts=value["starts"] is True,
-            continues=value["continues"] is True,
-            handed_over_s=read_time(value, "handed_over_s"),
-        )
-    except _INVALID:
-        return None
-
-
-def read_result(value: Any) -> Result | None:
-    """Read a parsed object. Return None unless all of it is valid."""
-    try:
-        obstacle = value["obstacle"]
-        return Result(
-            obstacle=Obstacle(obstacle) if obstacle else None,
-            pull_number=_read_number(value["pull_number"]),
-            pull_url=_read_text(value["pull_url"]),
-        )
-    except _INVALID:
-        return None
-
-
-def read_label_event(value: Any) -> LabelEvent | None:
-    """Read a parsed object. Return None unless all of it is valid."""
-    try:
-        event = LabelEvent(
-            id=_read_id(value["id"]),
-            kind=LabelKind(value["kind"]),
-            project=_read_text(value["project"]),
-            repository=_read_id(value["repository"]),
-            number=_read_number(value["number"]),
-            owner=_read_text(value["owner"]),
-            handed_over_s=read_time(value, "handed_over_s"),
-        )
-    except _INVALID:
-        return None
-    names_issue = event.number > 0 or event.kind is LabelKind.NOTICE
-    return event if event.id and names_issue else None
-
-
-def decode_result(text: str) -> Result | None:
-    return read_result(_parse(text))
-
-
-def decode_label_event(text: str) -> LabelEvent | None:
-    return read_label_event(_parse(text))
-
-
-def read_time(fields: Mapping[str, Any], key: str) -> int:
-    """Return a time in Unix seconds. A missing or invalid one is 0, which grants the least."""
-    time_s = fields.get(key)
-    if isinstance(time_s, int | float) and 0 < time_s < TIME_MAX_S:
-        return int(time_s)
-    return 0
-
-
-def _parse(text: str) -> object:
-    try:
-        return json.loads(text)
-    except _INVALID:
-        return None
-
-
-def _encode(record: Report | Result | LabelEvent) -> str:
-    return json.dumps(asdict(record), separators=(",", ":"))
-
-
-def _read_number(value: Any, least: int = 0) -> int:
-    number = int(value)  # protobuf's JSON writes every number as a float
-    if not least <= number <= NUMBER_MAX:
-        raise ValueError("number out of range")
-    return number
-
-
-def _read_id(value: Any) -> str:
-    if not _ID.fullmatch(value):
-        raise ValueError("invalid id")
-    return str(value)
-
-
-def _read_text(value: object) -> str:
-    if not isinstance(value, str):
-        raise TypeError("not a string")
-    return storable(value[:TEXT_MAX_CHARS])
+    event = codec.convert_or_none(value, LabelEvent)
+    return event if event and (event.number > 0 or event.kind is LabelKind.NOTICE) else None

@@ -4,22 +4,21 @@ An event is one of the facts of late output, which only the runner can set. That
 the event's notice. A query is the text of a steering message, as in `work`.
 """
 
-import json
-import re
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Annotated, Any, Final
 
-from corral.core.text import storable
+from corral.core import codec
+from corral.core.wire.values import FilledId, Flag, Id, PositiveNumber, format_text, require_id
 
 PULLS_URI: Final = "urn:corral:a2a:pulls:1"  # a card extension
 QUERY: Final = "/corral-pulls"
 ENTRIES_MAX: Final = 50
 AUDIENCE_MAX: Final = 256
-TEXT_MAX_CHARS: Final = 400
 NOTICE_MAX_CHARS: Final = 16_000
-_ID: Final = re.compile("[a-z0-9_]{0,64}")
+_Integer = Annotated[int, int]
+_Text = Annotated[str, format_text]
 
 
 class EventKind(StrEnum):
@@ -33,37 +32,37 @@ class EventKind(StrEnum):
 class PullEvent:
     """News of one pull request. A repeat has the same `id`."""
 
-    id: str
+    id: FilledId
     kind: EventKind
-    pull: str  # the same in all events of that pull request
-    number: int
-    task: str = ""  # the `Chat.task` of the request that last pushed it
-    conversation: str = ""  # the same for the turns that share a conversation
-    rings: bool = False  # its notice needs the person
+    pull: FilledId  # the same in all events of that pull request
+    number: PositiveNumber
+    task: Id = ""  # the `Chat.task` of the request that last pushed it
+    conversation: Id = ""  # the same for the turns that share a conversation
+    rings: Flag = False  # its notice needs the person
     # If it belongs to one person's home: the `Chat.people` that its chat may have.
-    audience: tuple[str, ...] = ()
-
-    def encode(self) -> str:
-        return json.dumps(asdict(self), separators=(",", ":"))
+    audience: Annotated[tuple[str, ...], _read_audience] = ()
 
 
-class Entry(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Entry:
     """One open pull request in a report. `title` and `url` are the forge's text."""
 
-    pull: str
-    number: int
-    url: str
-    title: str
-    status: str  # Corral's own sentences, in Markdown
-    needs_person: bool
-    age_s: int | None  # of these facts; None if the forge has not been asked yet
+    pull: _Text
+    number: _Integer
+    url: _Text
+    title: _Text
+    status: _Text  # Corral's own sentences, in Markdown
+    needs_person: Flag
+    # Of these facts; None if the forge has not been asked yet.
+    age_s: Annotated[int | None, lambda value: None if value is None else int(value)]
 
 
-class Report(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Report:
     """The reply to a query. Those that need the person come first."""
 
-    entries: Sequence[Entry]
-    left_out: int = 0
+    pulls: Annotated[Sequence[Entry], lambda value: list(value[:ENTRIES_MAX])]
+    left_out: _Integer = 0
 
 
 def is_audience(audience: Sequence[str], people: Sequence[str]) -> bool:
@@ -71,60 +70,17 @@ def is_audience(audience: Sequence[str], people: Sequence[str]) -> bool:
     return not audience or (bool(people) and set(people) <= set(audience))
 
 
-def read_event(value: object) -> PullEvent | None:
-    """Read a parsed object. Return None unless all of it is valid."""
-    if not isinstance(value, dict):
-        return None
-    try:
-        event = PullEvent(
-            id=value["id"],
-            kind=EventKind(value["kind"]),
-            pull=value["pull"],
-            number=int(value["number"]),  # protobuf's JSON writes every number as a float
-            task=value["task"],
-            conversation=value["conversation"],
-            rings=value["rings"] is True,
-            audience=tuple(value["audience"]),
-        )
-        ids = (event.id, event.pull, event.task, event.conversation, *event.audience)
-        is_valid = all(map(_ID.fullmatch, ids)) and len(event.audience) <= AUDIENCE_MAX
-    except ValueError, LookupError, TypeError, OverflowError:
-        return None
-    return event if is_valid and event.id and event.pull and 0 < event.number < 2**31 else None
-
-
-def decode_event(text: str) -> PullEvent | None:
-    try:
-        return read_event(json.loads(text))
-    except ValueError, RecursionError:
-        return None
-
-
 def encode_report(entries: Sequence[Entry]) -> str:
-    shown = [entry._asdict() for entry in entries[:ENTRIES_MAX]]
-    return json.dumps({"pulls": shown, "left_out": len(entries) - len(shown)})
+    shown = entries[:ENTRIES_MAX]
+    return codec.encode(Report(shown, left_out=len(entries) - len(shown)))
 
 
 def decode_report(text: str) -> Report | None:
     """Return None unless all of the text is a report."""
-    try:
-        report = json.loads(text)
-        entries = [
-            Entry(
-                pull=_read_text(fields["pull"]),
-                number=int(fields["number"]),
-                url=_read_text(fields["url"]),
-                title=_read_text(fields["title"]),
-                status=_read_text(fields["status"]),
-                needs_person=fields["needs_person"] is True,
-                age_s=None if fields["age_s"] is None else int(fields["age_s"]),
-            )
-            for fields in report["pulls"][:ENTRIES_MAX]
-        ]
-        return Report(entries, int(report["left_out"]))
-    except ValueError, LookupError, TypeError, OverflowError, RecursionError:
-        return None
+    return codec.convert_or_none(codec.parse(text), Report)
 
 
-def _read_text(value: object) -> str:
-    return storable(str(value)[:TEXT_MAX_CHARS])
+def _read_audience(value: Any) -> tuple[str, ...]:
+    if len(value) > AUDIENCE_MAX:
+        raise ValueError("too many people")
+    return tuple(map(require_id, value))

@@ -5,38 +5,52 @@ cowboy writes one JSON object to the outbox, and the gateway shows it in the tas
 
 import json
 import re
-from dataclasses import asdict, dataclass
-from typing import Final
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Annotated, Any, Final
 
+from corral.core import codec
 from corral.core.text import storable
-from corral.core.wire import issues, released_texts
-from corral.core.wire.pulls import PullEvent, read_event
+from corral.core.wire import attachments, released_texts
+from corral.core.wire.values import OptionalTimeMs, read_number
 
 FACTS_FIELD: Final = "corral_facts"
 FACTS_KEY: Final = "urn:corral:a2a:facts:1"
 ITEM_MAX_CHARS: Final = 200
 ITEMS_MAX: Final = 1_000_000
-RESET_MAX_MS: Final = 32_503_680_000_000  # the year 3000
+CARRIED_MAX_CHARS: Final = 64 * 1024  # of all carried facts, as JSON
+
+
+def _read_text(value: object) -> str:
+    return storable(value) if isinstance(value, str) else ""
+
+
+def _read_codes(value: object) -> str:
+    return value if isinstance(value, str) and re.fullmatch("[a-z0-9_ ]{0,200}", value) else ""
+
+
+_Text = Annotated[str, _read_text]
+_Codes = Annotated[str, _read_codes]
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
     """What is known about a run that ended without a reply. Codes are in `core.failures.kinds`."""
 
-    actions: str = ""  # the list of the turn's tool calls
+    actions: _Text = ""  # the list of the turn's tool calls
     nothing_ran: bool = False  # true only if that is certain
-    resets_at_ms: int = 0  # the end of a usage limit, or of the wait that a server asks for
+    resets_at_ms: OptionalTimeMs = 0  # the end of a usage limit, or of a server's `Retry-After`
     transcriber_failed: bool = False  # as opposed to audio that is silent or too long
     # When the run stopped, if its agent has `auto_continue` and may be continued from there: after
     # an error of its model, or after a kill while no tool call was open.
-    safe_stop_ms: int = 0
+    safe_stop_ms: OptionalTimeMs = 0
     is_outage: bool = False  # only in what release 0.8 has stored, in place of `kind`
     made_progress: bool = False  # the run finished a tool call before it failed
-    kind: str = ""  # empty up to release 0.8, and if the outcome says everything
-    obstacle: str = ""  # why a run with `auto_continue` has no `safe_stop_ms`
-    leftovers: str = ""  # codes, separated by spaces
-    task: str = ""  # of a turn that the agent started by itself: the `Chat.task` that caused it
-    pushes: str = ""  # the line about what it has pushed, in Markdown
+    kind: _Codes = ""  # empty up to release 0.8, and if the outcome says everything
+    obstacle: _Codes = ""  # why a run with `auto_continue` has no `safe_stop_ms`
+    leftovers: _Codes = ""  # codes, separated by spaces
+    task: _Codes = ""  # of a turn that the agent started by itself: the `Chat.task` behind it
+    pushes: _Text = ""  # the line about what it has pushed, in Markdown
 
     def list_known(self) -> dict[str, str | int]:
         if self is NO_FAILURE:  # as in every successful result
@@ -69,18 +83,18 @@ class Todo:
 
 @dataclass(frozen=True, slots=True)
 class StatusFacts:
-    failure: Failure | None = None
-    todo: Todo | None = None
+    """The facts that cowboy knows, and the others beside them in the same object."""
+
+    failure: Annotated[Failure | None, read_failure] = None
+    todo: Annotated[Todo | None, _read_todo] = None
     reports_progress: bool | None = None  # whether the running agent does; None: unknown
-    own_turns: int | None = None  # that the agent has started by itself since its last late output
-    auto_continue: bool | None = None  # true if the agent has that setting
-    pull_event: PullEvent | None = None  # of the runner's late output, whose text is its notice
-    is_cost_report: bool | None = None  # of late output that only carries its task's cost
-    issue_result: issues.Result | None = None  # of a turn in an issue task's conversation
-    label_event: issues.LabelEvent | None = None  # of the runner's late output
+    auto_continue: Annotated[bool | None, lambda value: value is True or None] = None  # the setting
+    carried: Mapping[str, Any] = field(default_factory=dict)  # the runner's; see `run_facts`
 
     def to_json(self) -> dict[str, object]:
-        return {name: value for name, value in asdict(self).items() if value is not None}
+        known = {name: value for name, value in asdict(self).items() if value is not None}
+        carried: dict[str, object] = known.pop("carried")
+        return known | carried
 
     def encode(self) -> str:
         """Return the outbox field, which is empty if nothing is known."""
@@ -88,61 +102,42 @@ class StatusFacts:
         return json.dumps(known, separators=(",", ":")) if known else ""
 
 
-def decode(field: bytes | str) -> StatusFacts:
+def decode(text: bytes | str) -> StatusFacts:
     """Read the outbox field. One that is not JSON counts as absent."""
-    try:
-        return _read_facts(json.loads(field) if field else None)
-    except ValueError, RecursionError:
-        return StatusFacts()
+    return from_json(codec.parse(text))
 
 
 def read_metadata(metadata: object) -> StatusFacts:
-    """Return the facts in a task's metadata. Unknown keys and invalid facts are ignored."""
-    return _read_facts(metadata.get(FACTS_KEY) if isinstance(metadata, dict) else None)
+    """Return the facts in a task's metadata. Invalid facts are ignored."""
+    return from_json(metadata.get(FACTS_KEY) if isinstance(metadata, dict) else None)
 
 
-def _read_facts(value: object) -> StatusFacts:
+def from_json(value: object) -> StatusFacts:
     if not isinstance(value, dict):
         return StatusFacts()
-    reports_progress = value.get("reports_progress")
-    return StatusFacts(
-        failure=read_failure(value.get("failure")),
-        todo=_read_todo(value.get("todo")),
-        reports_progress=reports_progress if isinstance(reports_progress, bool) else None,
-        own_turns=read_number(value.get("own_turns"), ITEMS_MAX) or None,
-        auto_continue=value.get("auto_continue") is True or None,
-        pull_event=read_event(value.get("pull_event")),
-        is_cost_report=value.get("is_cost_report") is True or None,
-        issue_result=issues.read_result(value.get("issue_result")),
-        label_event=issues.read_label_event(value.get("label_event")),
-    )
+    return codec.convert_tolerant(value | {"carried": select_carried(value)}, StatusFacts)
+
+
+def select_carried(facts: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the facts that are not cowboy's, except any that could break a store or client."""
+    carried: dict[str, Any] = {}
+    free_chars = CARRIED_MAX_CHARS
+    for name in facts:
+        if name in StatusFacts.__match_args__:
+            continue
+        try:
+            attachments.check_depth(facts[name])
+            text = json.dumps({name: facts[name]}, ensure_ascii=False, allow_nan=False)
+        except ValueError:
+            continue
+        if len(text) <= free_chars:
+            free_chars -= len(text)
+            carried |= json.loads(storable(text))
+    return carried
 
 
 def read_failure(value: object) -> Failure | None:
-    if not isinstance(value, dict):
-        return None
-    return Failure(
-        actions=_read_text(value.get("actions")),
-        nothing_ran=value.get("nothing_ran") is True,
-        resets_at_ms=read_number(value.get("resets_at_ms"), RESET_MAX_MS),
-        transcriber_failed=value.get("transcriber_failed") is True,
-        safe_stop_ms=read_number(value.get("safe_stop_ms"), RESET_MAX_MS),
-        is_outage=value.get("is_outage") is True,
-        made_progress=value.get("made_progress") is True,
-        kind=_read_codes(value.get("kind")),
-        obstacle=_read_codes(value.get("obstacle")),
-        leftovers=_read_codes(value.get("leftovers")),
-        task=_read_codes(value.get("task")),
-        pushes=_read_text(value.get("pushes")),
-    )
-
-
-def _read_text(value: object) -> str:
-    return storable(value) if isinstance(value, str) else ""
-
-
-def _read_codes(value: object) -> str:
-    return value if isinstance(value, str) and re.fullmatch("[a-z0-9_ ]{0,200}", value) else ""
+    return codec.convert_tolerant(value, Failure) if isinstance(value, dict) else None
 
 
 def _read_todo(value: object) -> Todo | None:
@@ -160,8 +155,3 @@ def shorten_item(item: str) -> str:
     if len(item) > ITEM_MAX_CHARS:
         item = f"{item[: ITEM_MAX_CHARS - 1]}…"
     return storable(item)
-
-
-def read_number(value: object, limit: int) -> int:
-    """Return 0 for an invalid number. Protobuf's JSON writes every number as a float."""
-    return int(value) if isinstance(value, int | float) and 0 <= value <= limit else 0

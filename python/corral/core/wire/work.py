@@ -6,16 +6,19 @@ reply's text.
 
 import json
 from collections.abc import Sequence
+from dataclasses import asdict, dataclass
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Annotated, Final
 
-from corral.core.text import storable
-from corral.core.wire.status_facts import RESET_MAX_MS, read_number
+from corral.core import codec
+from corral.core.wire import values
+from corral.core.wire.values import Flag, OptionalFlag, format_text, require
 
 WORK_URI: Final = "urn:corral:a2a:background-work:1"  # a card extension
 ITEMS_MAX: Final = 64
 TEXT_MAX_CHARS: Final = 200
 _COMMAND: Final = "/corral-work "
+_Time = Annotated[int, lambda value: values.read_number(require(value), values.TIME_MAX_MS)]
 
 
 class WorkKind(StrEnum):
@@ -42,67 +45,50 @@ class Fate(StrEnum):
     DEFERRED = "deferred"  # it ends as soon as no other work would end with it
 
 
-class Query(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Query:
     """A stop applies to the work of its sender, or of `everyone`.
 
     It spares the work of requests that began after the Unix time `before_ms`.
     """
 
     action: Action
-    everyone: bool = False
-    before_ms: int = 0
-    has_lost_access: bool = False  # its sender has, so their pull requests are no longer followed
+    everyone: Flag = False
+    before_ms: _Time = 0
+    has_lost_access: OptionalFlag = False  # its sender has, so nobody follows their pull requests
 
     def encode(self) -> str:
-        return _COMMAND + json.dumps(self._asdict())
+        return _COMMAND + json.dumps(asdict(self))
 
 
-class Entry(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Entry:
     """One item of a report. `text` is content, with its secrets redacted."""
 
-    conversation: int  # its index in the chat's `conversations`
+    conversation: Annotated[int, int]  # its index in the chat's `conversations`
     kind: WorkKind
-    text: str
-    owner: str  # the sender whose request started it
-    age_s: int
-    fate: Fate = Fate.RUNNING
-    task: str = ""  # the `Chat.task` of that request, if it is known
+    text: Annotated[str, lambda value: format_text(value, TEXT_MAX_CHARS)]
+    owner: Annotated[str, lambda value: format_text(value, None)]  # whose request started it
+    age_s: _Time
+    fate: Annotated[Fate, Fate] = Fate.RUNNING
+    task: Annotated[str, _read_task] = ""  # the `Chat.task` of that request, if it is known
 
 
 def decode_query(prompt: bytes) -> Query | None:
     if not prompt.startswith(_COMMAND.encode()):
         return None
-    try:
-        fields = json.loads(prompt[len(_COMMAND) :])
-        before_ms = read_number(fields["before_ms"], RESET_MAX_MS)
-        return Query(
-            action=Action(fields["action"]),
-            everyone=fields["everyone"] is True,
-            before_ms=before_ms,
-            has_lost_access=fields.get("has_lost_access") is True,
-        )
-    except ValueError, LookupError, TypeError, RecursionError:
-        return None
+    return codec.convert_or_none(codec.parse(prompt[len(_COMMAND) :]), Query)
 
 
 def encode_report(entries: Sequence[Entry]) -> str:
-    return json.dumps([entry._asdict() for entry in entries[:ITEMS_MAX]])
+    return codec.encode(entries[:ITEMS_MAX])
 
 
 def decode_report(text: str) -> list[Entry] | None:
     """Return None unless all of the text is a report."""
-    try:
-        return [
-            Entry(
-                conversation=int(fields["conversation"]),
-                kind=WorkKind(fields["kind"]),
-                text=storable(str(fields["text"])[:TEXT_MAX_CHARS]),
-                owner=storable(str(fields["owner"])),
-                age_s=read_number(fields["age_s"], RESET_MAX_MS),
-                fate=Fate(fields["fate"]),
-                task=storable(str(fields.get("task", ""))[:TEXT_MAX_CHARS]),
-            )
-            for fields in json.loads(text)[:ITEMS_MAX]
-        ]
-    except ValueError, LookupError, TypeError, OverflowError, RecursionError:
-        return None
+    items = codec.parse(text)
+    return codec.convert_or_none(items[:ITEMS_MAX], list[Entry]) if type(items) is list else None
+
+
+def _read_task(value: object) -> str:
+    return "" if value is codec.MISSING else format_text(value, TEXT_MAX_CHARS)

@@ -11,7 +11,8 @@ from corral.core.clock import wall_ms
 from corral.core.failures import classifier, texts
 from corral.core.failures.kinds import Cure, Kind, find_cure
 from corral.core.shapes import as_object
-from corral.core.wire.status_facts import NO_FAILURE, RESET_MAX_MS, Failure
+from corral.core.wire.status_facts import NO_FAILURE, Failure
+from corral.core.wire.values import TIME_MAX_MS
 from corral.runner.acp import quotas
 from corral.runner.acp.reviews import ReviewWatch
 from corral.runner.network import api_errors
@@ -144,7 +145,7 @@ def _find_end_ms(error: str, retry_at_s: float) -> int:
     end_s = max(now_s + find_wait_s(error), retry_at_s)
     if end_s <= now_s + WAIT_MIN_S:
         return 0
-    return math.ceil(min(end_s, RESET_MAX_MS / 1000) / 60) * 60_000
+    return math.ceil(min(end_s, TIME_MAX_MS / 1000) / 60) * 60_000
 
 
 def explain_missing_program(error: str) -> str:

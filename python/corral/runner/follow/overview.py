@@ -1,6 +1,7 @@
 """Describe a followed pull request for `!pulls`. No I/O."""
 
-from corral.core.wire.pulls import TEXT_MAX_CHARS, Entry
+from corral.core.wire.pulls import Entry
+from corral.core.wire.values import TEXT_MAX_CHARS
 from corral.runner.follow import event_rules
 from corral.runner.follow.event_rules import ConditionKind
 from corral.runner.follow.records import PullRecord

@@ -18,6 +18,7 @@ from corral.core.crashpoints import crashpoint, register
 from corral.core.diagnosis.findings import Finding, fault
 from corral.core.ids import hex_id
 from corral.core.wire.pulls import EventKind, PullEvent
+from corral.core.wire.run_facts import RunFacts
 from corral.runner.follow import event_rules, texts
 from corral.runner.follow.event_rules import PendingEvent
 from corral.runner.follow.records import ENDED, RETENTION_MS, PullRecord, parse_record
@@ -154,9 +155,8 @@ class RecordStore:
     def _publish(self, record: PullRecord, event: PullEvent, text: str) -> None:
         """Store the record with the event in its `outgoing`, and then try to send the event."""
         address = record.address
-        result = RunResult(
-            RunOutcome.COMPLETED, text.encode(), "", went=True, pull_event=event.encode()
-        )
+        facts = RunFacts(pull_event=event).to_json()
+        result = RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True, facts=facts)
         late = Late(
             turn=self._spool.new_id(),
             result=result,

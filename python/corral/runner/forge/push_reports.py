@@ -81,7 +81,7 @@ class PushReports:
         a new push. If the conversation has never pushed, the server is not asked, so this does not
         wait. With `is_stop`, it is asked only about a result that the journal lacks.
         """
-        if result.is_cost_report:  # no chat shows it
+        if "is_cost_report" in result.facts:  # no chat shows it
             self._record_cost(channel, result)
             return result
         route = self._find_route(channel)

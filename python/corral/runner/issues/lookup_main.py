@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from corral.core.text import storable
-from corral.core.wire.issues import TEXT_MAX_CHARS, IssueState
+from corral.core.wire.issues import IssueState
+from corral.core.wire.values import TEXT_MAX_CHARS
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge

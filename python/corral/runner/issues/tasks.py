@@ -13,6 +13,7 @@ from corral.core import logs
 from corral.core.shapes import as_list
 from corral.core.text import join_paragraphs
 from corral.core.wire.issues import Assignment, Entry, IssueState, Obstacle, Report, Result
+from corral.core.wire.run_facts import RunFacts
 from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
 from corral.runner.forge.child_messages import IssueQuery
 from corral.runner.forge.conversations import SHARED_HOME, read_home
@@ -76,7 +77,7 @@ class IssueTasks:
             project=project,
             repository=repository,
             url=f"{route['url']}/{route['repository']}",
-            entries=entries,
+            entries=tuple(entries),
             refusal=refusal,
             forge_time_s=max((facts.forge_time_s for facts in found), default=0),
         )
@@ -185,8 +186,8 @@ class IssueTasks:
 def report_obstacle(obstacle: Obstacle) -> RunResult:
     """Return the result of a task that has not started."""
     text = texts.OBSTACLES[obstacle].encode()
-    facts = Result(obstacle=obstacle).encode()
-    return RunResult(RunOutcome.COMPLETED, text, "", went=True, issue_result=facts)
+    facts = RunFacts(issue_result=Result(obstacle=obstacle))
+    return RunResult(RunOutcome.COMPLETED, text, "", went=True).with_facts(facts)
 
 
 def _describe_issue(number: int, facts: IssueFacts, own_branches: Sequence[str]) -> Entry:

@@ -1,10 +1,8 @@
 """Encode and parse frames: one JSON object per line, with a size limit. No I/O."""
 
-import base64
 import json
 from collections.abc import Iterator, Mapping
-from enum import StrEnum
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from corral.core.errors import CorralError
 
@@ -23,7 +21,7 @@ def dump(fields: Mapping[str, object], max_bytes: int) -> bytes:
     return line
 
 
-def load(line: bytes, max_bytes: int) -> Fields:
+def load(line: bytes, max_bytes: int) -> dict[str, Any]:
     """Parse one line as a JSON object. Raises `FrameError`."""
     if len(line) > max_bytes:
         raise FrameError(f"the frame has {len(line)} bytes, at most {max_bytes} are allowed")
@@ -33,83 +31,7 @@ def load(line: bytes, max_bytes: int) -> Fields:
         raise FrameError("the frame is not JSON") from error
     if not isinstance(value, dict):
         raise FrameError("the frame is not an object")
-    return Fields(value)
-
-
-def base64_text(value: bytes | None) -> str | None:
-    return None if value is None else base64.b64encode(value).decode("ascii")
-
-
-class Fields:
-    """Typed access to a decoded object; every error names its key, never its value."""
-
-    def __init__(self, fields: Mapping[str, object]) -> None:
-        self._fields = fields
-
-    def select(self, keys: tuple[str, ...]) -> dict[str, object]:
-        return {key: self._fields[key] for key in keys if key in self._fields}
-
-    def text(self, key: str) -> str:
-        value = self._fields.get(key)
-        if not isinstance(value, str):
-            raise FrameError(f"{key}: expected a string")
-        return value
-
-    def number(self, key: str) -> int:
-        value = self._fields.get(key)
-        if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-            raise FrameError(f"{key}: expected a number that is not negative")
-        return value
-
-    def text_or_empty(self, key: str) -> str:
-        return "" if self._fields.get(key) is None else self.text(key)
-
-    def number_or_zero(self, key: str) -> int:
-        return 0 if self._fields.get(key) is None else self.number(key)
-
-    def flag(self, key: str) -> bool:
-        value = self._fields.get(key)
-        if not isinstance(value, bool):
-            raise FrameError(f"{key}: expected true or false")
-        return value
-
-    def octets(self, key: str) -> bytes:
-        try:
-            return base64.b64decode(self.text(key), validate=True)
-        except ValueError as error:
-            raise FrameError(f"{key}: expected base64") from error
-
-    def octets_or_none(self, key: str) -> bytes | None:
-        return None if self._fields.get(key) is None else self.octets(key)
-
-    def inner(self, key: str) -> Fields:
-        value = self._fields.get(key)
-        if not isinstance(value, dict):
-            raise FrameError(f"{key}: expected an object")
-        return Fields(value)
-
-    def objects(self, key: str) -> list[Fields]:
-        value = self._fields.get(key)
-        if not isinstance(value, list) or not all(isinstance(item, dict) for item in value):
-            raise FrameError(f"{key}: expected a list of objects")
-        return [Fields(item) for item in value]
-
-    def member[Member: StrEnum](self, key: str, kind: type[Member]) -> Member:
-        try:
-            return kind(self.text(key))
-        except ValueError as error:
-            raise FrameError(f"{key}: not a value of this protocol") from error
-
-    def raw(self, key: str) -> object:
-        return self._fields.get(key)
-
-    def pairs(self, key: str, max_pairs: int) -> list[tuple[object, object]]:
-        value = self._fields.get(key)
-        if not isinstance(value, list) or len(value) > max_pairs:
-            raise FrameError(f"{key}: expected a list of at most {max_pairs} pairs")
-        if any(not isinstance(pair, list) or len(pair) != 2 for pair in value):
-            raise FrameError(f"{key}: expected pairs")
-        return [(pair[0], pair[1]) for pair in value]
+    return value
 
 
 class FrameSplitter:

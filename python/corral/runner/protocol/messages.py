@@ -18,15 +18,19 @@ phase          meaning
 
 import re
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from typing import Annotated, Any, Final
 
+from corral.core import codec
+from corral.core.shapes import as_object
 from corral.core.wire import costs
 from corral.core.wire.costs import TaskCost
+from corral.core.wire.run_facts import RunFacts
 from corral.core.wire.status_facts import NO_FAILURE, Failure, read_failure
+from corral.core.wire.values import OptionalFlag, require
 from corral.core.wire.waits import STARTED
 from corral.runner.protocol import frames
-from corral.runner.protocol.frames import Fields
 from corral.runner.protocol.request_parts import RequestParts
 
 PROTOCOL_VERSION = 1
@@ -44,6 +48,37 @@ IN_TERMINAL = f"{CHANNEL_BUSY}: terminal"
 
 _TURN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~-]*\Z")
 _LATE_TURN = re.compile(r"([a-z0-9-]{1,31}\.){2}0\.[0-9]{1,18}-[0-9]{1,18}\Z")
+
+
+def _read_turn(value: Any, pattern: re.Pattern[str] = _TURN) -> Any:
+    if len(value) > TURN_MAX_CHARS or not pattern.match(value):
+        raise ValueError("invalid turn id")
+    return value
+
+
+def _read_attempt(value: Any) -> Any:
+    if not 1 <= value <= ATTEMPT_MAX:
+        raise ValueError("attempt out of range")
+    return value
+
+
+def _read_runs(value: Any) -> list[tuple[str, int]]:
+    if not isinstance(value, list) or len(value) > QUERY_MAX_TURNS:
+        raise ValueError("too many turns")
+    return [(_read_turn(turn), _read_attempt(attempt)) for turn, attempt in value]
+
+
+def _read_count(value: object) -> object:
+    if isinstance(value, int) and value < 0:
+        raise ValueError("negative number")
+    return codec.MISSING if value is None else value
+
+
+_Turn = Annotated[str, _read_turn]
+_Attempt = Annotated[int, _read_attempt]
+_Count = Annotated[int, _read_count]
+_Cost = Annotated[TaskCost | None, costs.from_json]
+_BytesOrNone = Annotated[bytes | None, lambda value: None if value is codec.MISSING else value]
 
 
 class RunPhase(StrEnum):
@@ -87,32 +122,31 @@ class RunResult:
     when the run never received ``go``, so it certainly executed nothing.
     """
 
-    outcome: str
+    outcome: Annotated[str, RunOutcome]
     reply: bytes
     detail: str
     went: bool
     attachments: bytes = b""  # encoded as in the outbox
     approval: str = ""  # set when the reply is a permission request
-    expires_at_ms: int = 0  # of that request
+    expires_at_ms: _Count = 0  # of that request
     # The end of a failed run's output. It may contain secrets: only the operator sees it.
     stdout_tail: bytes = field(default=b"", compare=False, repr=False)
     stderr_tail: bytes = field(default=b"", compare=False, repr=False)
-    cost_micros: int = 0  # in millionths of the currency that the agent reports
+    cost_micros: _Count = 0  # in millionths of the currency that the agent reports
     heard: bytes = field(default=b"", repr=False)  # the transcript of audio, and a notice's notes
     work: bytes = field(default=b"", repr=False)  # lists the tool calls of an unfinished prompt
     transcription: str = ""  # if a transcriber has run: `TRANSCRIPTION_OK`, or how it failed
-    own_turns: int = 0  # of late output; see `core.wire.status_facts.StatusFacts`
     failure: Failure = NO_FAILURE
-    pull_event: str = ""  # of late output: an encoded `core.wire.pulls.PullEvent`
-    label_event: str = ""  # of late output: an encoded `core.wire.issues.LabelEvent`
-    issue_result: str = ""  # in an issue task's conversation: an encoded `core.wire.issues.Result`
-    task_cost: TaskCost | None = None  # the total, of which `cost_micros` is the unreported part
-    is_cost_report: bool = False  # late output that only carries the cost of work that goes on
+    task_cost: _Cost = None  # the total, of which `cost_micros` is the unreported part
+    facts: Mapping[str, Any] = field(default_factory=dict, hash=False)  # a `RunFacts` as JSON
 
     @property
     def blank(self) -> bool:
         """Whether the run completed with nothing to show."""
         return self.outcome == RunOutcome.COMPLETED and not (self.reply.strip() or self.attachments)
+
+    def with_facts(self, facts: RunFacts) -> RunResult:
+        return replace(self, facts={**self.facts, **facts.to_json()})
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,8 +156,8 @@ class RunIdentity:
     ``group`` is ``pgid:<number>``, ``cgroup:<path>`` or ``none`` (a run without a process).
     """
 
-    pid: int
-    start_ticks: int
+    pid: _Count
+    start_ticks: _Count
     group: str
 
 
@@ -132,7 +166,7 @@ class RunIdentity:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    protocol: int
+    protocol: _Count
     agent: str
     ledger: str
 
@@ -145,17 +179,17 @@ class PrepareRequest(RequestParts):
     live session, whose wake may be resent.
     """
 
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
     source: str
     prompt: bytes
     entry: str
-    sender: bytes | None
-    channel: bytes | None
+    sender: _BytesOrNone
+    channel: _BytesOrNone
     session: str
     resumed: bool
-    traceparent: bytes | None
-    waited_ms: int = 0
+    traceparent: _BytesOrNone
+    waited_ms: Annotated[int, lambda value: require(_read_count(value))] = 0
     attachments: bytes | None = None
     approval: bytes | None = None
     thread: bytes | None = None
@@ -164,33 +198,33 @@ class PrepareRequest(RequestParts):
 
 @dataclass(frozen=True, slots=True)
 class Go:
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
 
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    turns: tuple[tuple[str, int], ...]
+    turns: Annotated[tuple[tuple[str, int], ...], _read_runs]
 
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Forget:
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
 
 
 @dataclass(frozen=True, slots=True)
 class ListClones:
     """The runner responds with `Clones`."""
 
-    sizes: bool = False
+    sizes: OptionalFlag = False
 
 
 Request = Hello | PrepareRequest | Go | Query | Kill | Forget | ListClones
@@ -206,10 +240,10 @@ class Welcome:
     The daemon refuses a runner that does not.
     """
 
-    protocol: int
+    protocol: _Count
     runner: str
     boot: str
-    reads_settings: bool = True
+    reads_settings: OptionalFlag = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,8 +255,8 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
     run: RunIdentity
 
 
@@ -230,8 +264,8 @@ class Prepared:
 class Refused:
     """The run was not prepared and left nothing behind. ``reason`` is a short, stable text."""
 
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
     reason: str
 
 
@@ -239,21 +273,21 @@ class Refused:
 class RunState:
     """The response to a query. ``result`` is set exactly when ``state`` is `RunPhase.FINISHED`."""
 
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
     state: RunPhase
     result: RunResult | None
     work: bytes = field(default=b"", repr=False)  # of an unknown run; see `RunResult`
     failure: Failure = NO_FAILURE  # likewise
-    task_cost: TaskCost | None = None  # likewise
+    task_cost: _Cost = None  # likewise
 
 
 @dataclass(frozen=True, slots=True)
 class Finished:
     """The run and all its descendants are verified to have exited."""
 
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
     result: RunResult
 
 
@@ -265,14 +299,14 @@ class Progress:
     ``phase`` is what a live session's wake waits for, or that it was shown; see `core.wire.waits`.
     """
 
-    turn: str
-    attempt: int
+    turn: _Turn
+    attempt: _Attempt
     text: bytes
     activity: bytes
     withdrawn: bytes = b""
     phase: str = ""
     facts: bytes = b""  # see `core.wire.status_facts`
-    task_cost: TaskCost | None = None  # only from `report_cost`
+    task_cost: _Cost = None  # only from `report_cost`
 
 
 def report_cost(turn: str, attempt: int, cost: TaskCost) -> Progress:
@@ -287,13 +321,13 @@ class Late:
     The runner chooses ``turn``. The other fields describe the run that the output follows.
     """
 
-    turn: str
+    turn: Annotated[str, lambda value: _read_turn(value, _LATE_TURN)]
     result: RunResult
     after: str
-    after_attempt: int
-    sender: bytes | None
-    channel: bytes | None
-    thread: bytes | None
+    after_attempt: _Count
+    sender: _BytesOrNone
+    channel: _BytesOrNone
+    thread: _BytesOrNone
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,13 +339,13 @@ class Clone:
     branch: str
     work: str
     in_use: bool
-    size_bytes: int | None = None  # on disk, if it was asked for and measured in time
+    size_bytes: Annotated[int | None, _read_count] = None  # if asked for and measured in time
 
 
 @dataclass(frozen=True, slots=True)
 class Clones:
     clones: tuple[Clone, ...]
-    sizes: bool = False  # as in the request
+    sizes: OptionalFlag = False  # as in the request
 
 
 RunnerEvent = Prepared | Refused | RunState | Finished | Progress | Late
@@ -320,260 +354,115 @@ Event = RunnerEvent | Welcome | Rejected | Clones
 # --- frames -----------------------------------------------------------------------------------
 
 
+_OPS: Final[Mapping[str, type[Request]]] = {
+    "hello": Hello,
+    "prepare": PrepareRequest,
+    "go": Go,
+    "query": Query,
+    "kill": Kill,
+    "forget": Forget,
+    "clones": ListClones,
+}
+_EVENTS: Final[Mapping[str, type[Event]]] = {
+    "hello": Welcome,
+    "rejected": Rejected,
+    "prepared": Prepared,
+    "refused": Refused,
+    "state": RunState,
+    "finished": Finished,
+    "progress": Progress,
+    "late": Late,
+    "clones": Clones,
+}
+_NAMES: Final = {kind: name for name, kind in (*_OPS.items(), *_EVENTS.items())}
+
+
+@dataclass(frozen=True, slots=True)
+class _FactsOf011:
+    """The facts that release 0.11 has among a result's own keys. A text is encoded JSON."""
+
+    own_turns: _Count = 0
+    is_cost_report: OptionalFlag = False
+    pull_event: str = ""
+    label_event: str = ""
+    issue_result: str = ""
+
+
 def encode_request(request: Request) -> bytes:
     """One frame, newline included. Raises `FrameError` when it exceeds ``FRAME_MAX_BYTES``."""
-    return frames.dump({"op": _OPS[type(request)], **_encode_fields(request)}, FRAME_MAX_BYTES)
+    return frames.dump({"op": _NAMES[type(request)], **_flatten(request)}, FRAME_MAX_BYTES)
 
 
 def decode_request(line: bytes) -> Request:
     """Decode a request frame, ignoring unknown keys. Raises `FrameError`."""
-    frame = frames.load(line, FRAME_MAX_BYTES)
-    match frame.text("op"):
-        case "hello":
-            return Hello(frame.number("protocol"), frame.text("agent"), frame.text("ledger"))
-        case "prepare":
-            return _decode_prepare(frame)
-        case "go":
-            return Go(*_decode_run(frame))
-        case "query":
-            return Query(_decode_runs(frame))
-        case "kill":
-            return Kill(*_decode_run(frame), frame.text("reason"))
-        case "forget":
-            return Forget(*_decode_run(frame))
-        case "clones":
-            return ListClones(sizes=frame.raw("sizes") is True)
-    raise frames.FrameError("op: not an operation of this protocol")
+    return _decode(line, "op", _OPS)
 
 
 def encode_event(event: Event) -> bytes:
     """One frame, newline included. Raises `FrameError` when it exceeds ``FRAME_MAX_BYTES``."""
-    return frames.dump({"ev": _EVENTS[type(event)], **_encode_fields(event)}, FRAME_MAX_BYTES)
+    return frames.dump({"ev": _NAMES[type(event)], **_flatten(event)}, FRAME_MAX_BYTES)
 
 
 def decode_event(line: bytes) -> Event:
     """Decode an event frame, ignoring unknown keys. Raises `FrameError`."""
-    frame = frames.load(line, FRAME_MAX_BYTES)
-    match frame.text("ev"):
-        case "hello":
-            return _decode_welcome(frame)
-        case "rejected":
-            return Rejected(frame.text("reason"))
-        case "prepared":
-            run = frame.inner("run")
-            identity = RunIdentity(run.number("pid"), run.number("start_ticks"), run.text("group"))
-            return Prepared(*_decode_run(frame), identity)
-        case "refused":
-            return Refused(*_decode_run(frame), frame.text("reason"))
-        case "state":
-            return _decode_state(frame)
-        case "finished":
-            return Finished(*_decode_run(frame), _decode_result(frame.inner("result")))
-        case "progress":
-            return _decode_progress(frame)
-        case "late":
-            return _decode_late(frame)
-        case "clones":
-            clones = tuple(map(_decode_clone, frame.objects("clones")))
-            return Clones(clones, sizes=frame.raw("sizes") is True)
-    raise frames.FrameError("ev: not an event of this protocol")
+    return _decode(line, "ev", _EVENTS)
 
 
-_OPS: Mapping[type[Request], str] = {
-    Hello: "hello",
-    PrepareRequest: "prepare",
-    Go: "go",
-    Query: "query",
-    Kill: "kill",
-    Forget: "forget",
-    ListClones: "clones",
-}
-_EVENTS: Mapping[type[Event], str] = {
-    Welcome: "hello",
-    Rejected: "rejected",
-    Prepared: "prepared",
-    Refused: "refused",
-    RunState: "state",
-    Finished: "finished",
-    Progress: "progress",
-    Late: "late",
-    Clones: "clones",
-}
-_OMITTED_IF_EMPTY = frozenset(
-    {
-        "attachments",
-        "approval",
-        "expires_at_ms",
-        "own_turns",
-        "pull_event",
-        "label_event",
-        "issue_result",
-        "cost_micros",
-        "task_cost",
-        "is_cost_report",
-        "heard",
-        "work",
-        "stdout_tail",
-        "stderr_tail",
-        "result",
-        "withdrawn",
-        "phase",
-        "facts",
-        "transcription",
-        "thread",
-        "chat",
-        "reads_settings",
-        "sizes",
-    }
-)
-
-
-def _encode_fields(message: Request | Event | RunIdentity | RunResult) -> dict[str, object]:
-    fields: dict[str, object] = {}
-    for name in message.__match_args__:
+def _flatten(message: Request | Event | RunResult) -> dict[str, Any]:
+    """Return a message's keys, without optional ones that are empty. A failure's are among them."""
+    keys: dict[str, Any] = {}
+    for name, declared in message.__dataclass_fields__.items():
         value = getattr(message, name)
-        if not value and name in _OMITTED_IF_EMPTY:
-            continue
-        if isinstance(value, Failure):  # its keys stand beside the others
-            fields |= value.list_known()
-            continue
-        if isinstance(value, bytes):
-            value = frames.base64_text(value)
-        elif isinstance(value, (RunIdentity, RunResult)):
-            value = _encode_fields(value)
-        elif isinstance(value, TaskCost):
-            value = asdict(value)
-        elif name == "clones":
-            value = [asdict(clone) for clone in value]
-        fields[name] = value
-    return fields
+        is_optional = declared.default is not codec.MISSING and name != "waited_ms"
+        if isinstance(value, Failure):
+            keys |= value.list_known()
+        elif name == "result":
+            keys |= {name: _flatten(value)} if value else {}
+        elif isinstance(value, Mapping):
+            keys |= _flatten_facts(value)
+        elif value or not is_optional:
+            keys[name] = codec.to_json(value)
+    return keys
 
 
-def _decode_welcome(frame: Fields) -> Welcome:
-    return Welcome(
-        protocol=frame.number("protocol"),
-        runner=frame.text("runner"),
-        boot=frame.text("boot"),
-        reads_settings=frame.raw("reads_settings") is True,
-    )
+def _flatten_facts(facts: Mapping[str, Any]) -> dict[str, Any]:
+    keys: dict[str, Any] = {}
+    for name, value in facts.items():
+        if name in _FactsOf011.__match_args__:
+            keys[name] = value if isinstance(value, int) else codec.encode(value)
+        else:
+            keys.setdefault("facts", {})[name] = value
+    return keys
 
 
-def _decode_prepare(frame: Fields) -> PrepareRequest:
-    turn, attempt = _decode_run(frame)
-    return PrepareRequest(
-        turn=turn,
-        attempt=attempt,
-        source=frame.text("source"),
-        prompt=frame.octets("prompt"),
-        entry=frame.text("entry"),
-        sender=frame.octets_or_none("sender"),
-        channel=frame.octets_or_none("channel"),
-        session=frame.text("session"),
-        resumed=frame.flag("resumed"),
-        traceparent=frame.octets_or_none("traceparent"),
-        waited_ms=frame.number("waited_ms"),
-        attachments=frame.octets_or_none("attachments"),
-        approval=frame.octets_or_none("approval"),
-        thread=frame.octets_or_none("thread"),
-        chat=frame.octets_or_none("chat"),
-    )
+def _decode[Message](line: bytes, key: str, kinds: Mapping[str, type[Message]]) -> Message:
+    frame = frames.load(line, FRAME_MAX_BYTES)
+    kind = kinds.get(str(frame.get(key)))
+    if kind is None:
+        raise frames.FrameError(f"{key}: not a value of this protocol")
+    try:
+        if kind is RunState:
+            frame["failure"] = _gather_failure(frame)
+        if kind is RunState and frame.get("state") != RunPhase.FINISHED:
+            frame["result"] = None
+        elif kind in (RunState, Finished, Late):
+            frame["result"] = _gather_result(frame.get("result"))
+        return codec.convert(frame, kind)
+    except codec.CodecError as error:
+        raise frames.FrameError(str(error)) from error
 
 
-def _decode_progress(frame: Fields) -> Progress:
-    text = frame.octets("text")
-    activity = frame.octets("activity")
-    withdrawn = frame.octets_or_none("withdrawn") or b""
-    phase = frame.text_or_empty("phase")
-    facts = frame.octets_or_none("facts") or b""
-    turn, attempt = _decode_run(frame)
-    return Progress(turn, attempt, text, activity, withdrawn, phase, facts, _decode_cost(frame))
+def _gather_failure(keys: Mapping[str, Any]) -> Failure:
+    known = {name: keys[name] for name in Failure.__match_args__ if name in keys}
+    return read_failure(known or None) or NO_FAILURE
 
 
-def _decode_late(frame: Fields) -> Late:
-    turn = frame.text("turn")
-    if not _LATE_TURN.match(turn):
-        raise frames.FrameError("turn: expected a turn id of stream epoch 0")
-    return Late(
-        turn=turn,
-        after=frame.text("after"),
-        after_attempt=frame.number("after_attempt"),
-        result=_decode_result(frame.inner("result")),
-        sender=frame.octets_or_none("sender"),
-        channel=frame.octets_or_none("channel"),
-        thread=frame.octets_or_none("thread"),
-    )
-
-
-def _decode_clone(frame: Fields) -> Clone:
-    return Clone(
-        project=frame.text("project"),
-        path=frame.text("path"),
-        branch=frame.text("branch"),
-        work=frame.text("work"),
-        in_use=frame.flag("in_use"),
-        size_bytes=None if frame.raw("size_bytes") is None else frame.number("size_bytes"),
-    )
-
-
-def _decode_result(frame: Fields) -> RunResult:
-    outcome = frame.member("outcome", RunOutcome)
-    return RunResult(
-        outcome,
-        frame.octets("reply"),
-        frame.text("detail"),
-        frame.flag("went"),
-        attachments=frame.octets_or_none("attachments") or b"",
-        approval=frame.text_or_empty("approval"),
-        expires_at_ms=frame.number_or_zero("expires_at_ms"),
-        stdout_tail=frame.octets_or_none("stdout_tail") or b"",
-        stderr_tail=frame.octets_or_none("stderr_tail") or b"",
-        cost_micros=frame.number_or_zero("cost_micros"),
-        heard=frame.octets_or_none("heard") or b"",
-        work=frame.octets_or_none("work") or b"",
-        transcription=frame.text_or_empty("transcription"),
-        own_turns=frame.number_or_zero("own_turns"),
-        failure=_decode_failure(frame),
-        pull_event=frame.text_or_empty("pull_event"),
-        label_event=frame.text_or_empty("label_event"),
-        issue_result=frame.text_or_empty("issue_result"),
-        task_cost=_decode_cost(frame),
-        is_cost_report=frame.raw("is_cost_report") is True,
-    )
-
-
-def _decode_state(frame: Fields) -> RunState:
-    state = frame.member("state", RunPhase)
-    finished = state is RunPhase.FINISHED
-    result = _decode_result(frame.inner("result")) if finished else None
-    work = frame.octets_or_none("work") or b""
-    turn, attempt = _decode_run(frame)
-    return RunState(turn, attempt, state, result, work, _decode_failure(frame), _decode_cost(frame))
-
-
-def _decode_cost(frame: Fields) -> TaskCost | None:
-    return costs.from_json(frame.raw("task_cost"))
-
-
-def _decode_failure(frame: Fields) -> Failure:
-    return read_failure(frame.select(Failure.__match_args__) or None) or NO_FAILURE
-
-
-def _decode_runs(frame: Fields) -> tuple[tuple[str, int], ...]:
-    pairs = frame.pairs("turns", QUERY_MAX_TURNS)
-    return tuple(_check_run(turn, attempt) for turn, attempt in pairs)
-
-
-def _decode_run(frame: Fields) -> tuple[str, int]:
-    return _check_run(frame.raw("turn"), frame.raw("attempt"))
-
-
-def _check_run(turn: object, attempt: object) -> tuple[str, int]:
-    if not isinstance(turn, str) or len(turn) > TURN_MAX_CHARS or not _TURN.match(turn):
-        raise frames.FrameError(
-            f"turn: expected at most {TURN_MAX_CHARS} letters, digits and '.', '_', '-'"
-        )
-    if not isinstance(attempt, int) or isinstance(attempt, bool):
-        raise frames.FrameError("attempt: expected a number")
-    if not 1 <= attempt <= ATTEMPT_MAX:
-        raise frames.FrameError(f"attempt: expected 1 to {ATTEMPT_MAX}")
-    return turn, attempt
+def _gather_result(keys: object) -> dict[str, Any]:
+    """Move the keys of a result's failure and facts into those fields."""
+    if not isinstance(keys, dict):
+        raise frames.FrameError("result: expected an object")
+    facts = dict(as_object(keys.get("facts")))
+    for name, value in codec.to_json(codec.convert(keys, _FactsOf011)).items():
+        if fact := codec.parse(value) if isinstance(value, str) else value:
+            facts[name] = fact
+    return keys | {"failure": _gather_failure(keys), "facts": facts}

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from corral.core.shapes import as_object
 from corral.core.wire.costs import MICROS_MAX, TaskCost
-from corral.core.wire.status_facts import read_number
+from corral.core.wire.values import read_number
 from corral.runner.spending.usage import add_usage
 
 TASKS_MAX: Final = 64

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.core.shapes import as_list, as_object
-from corral.core.wire.status_facts import RESET_MAX_MS, read_number
+from corral.core.wire.values import TIME_MAX_MS, read_number
 from corral.core.wire.work import WorkKind
 from corral.runner.vendors import claude_shell
 from corral.runner.vendors.work_signs import Ended, Result, Sign, Started, Turn, TurnFailed
@@ -87,7 +87,7 @@ def read_tool_response(update: Mapping[str, Any]) -> list[Sign]:
                 key,
                 str(response.get("humanSchedule") or ""),
                 call_id,
-                due_ms=read_number(response.get("nextFireAt"), RESET_MAX_MS),
+                due_ms=read_number(response.get("nextFireAt"), TIME_MAX_MS),
                 repeats=response.get("recurring") is not False,
                 is_stored=True,
             )
@@ -95,7 +95,7 @@ def read_tool_response(update: Mapping[str, Any]) -> list[Sign]:
         case "CronDelete", {"id": str(key)}:
             return [Ended(key)]
         case "ScheduleWakeup", {"scheduledFor": due}:
-            if due_ms := read_number(due, RESET_MAX_MS):
+            if due_ms := read_number(due, TIME_MAX_MS):
                 return [Started(WorkKind.TIMER, _WAKEUP_KEY, call_id=call_id, due_ms=due_ms)]
             return [Ended(_WAKEUP_KEY)]
     return []

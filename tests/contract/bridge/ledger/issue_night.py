@@ -19,6 +19,7 @@ from corral.bridge.origins import Origin
 from corral.core.chat.commands import AgentKind
 from corral.core.wire import issues as wire
 from corral.core.wire.issues import LabelEvent, LabelKind, Obstacle
+from corral.core.wire.run_facts import RunFacts
 from corral.local.servers.wait import WaitTimeoutError, until_async
 from tests.contract.bridge.ledger.chat import DIRECT, PATIENCE_S
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
@@ -139,7 +140,9 @@ class Runner:
         view = replace(response.view, asks_approval=False)
         run = self.runs.get(self._agent.tasks[view.task_id].submission.message_id)
         if run and run.script in OBSTACLES:
-            view = replace(view, issue_result=wire.Result(obstacle=OBSTACLES[run.script]))
+            view = replace(
+                view, facts=RunFacts(issue_result=wire.Result(obstacle=OBSTACLES[run.script]))
+            )
         return ports.Task(view)
 
 
@@ -254,7 +257,9 @@ class Night:
     async def _emit(self, event):
         """List the event until the bridge's cursor has passed it, as a gateway does."""
         cursor = next(self._cursors)
-        late = ports.LateTask(cursor, event.id, "labels", "", "", True, "", label_event=event)
+        late = ports.LateTask(
+            cursor, event.id, "labels", "", "", True, "", RunFacts(label_event=event)
+        )
 
         async def is_admitted():
             await self._revive()

@@ -8,6 +8,7 @@ from corral.bridge import ports
 from corral.bridge.intake.notices.background import texts
 from corral.bridge.ledger.database import connection
 from corral.core.wire import work
+from corral.core.wire.run_facts import RunFacts
 from corral.core.wire.work import Action, Entry, Fate, WorkKind
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
@@ -35,13 +36,13 @@ def stops(chat, monkeypatch):
             if submission.message_id not in message_ids:
                 received.append((submission.agent, query.action))
             message_ids.add(submission.message_id)
-            goal = goal._replace(fate=Fate.ENDED)
+            goal = replace(goal, fate=Fate.ENDED)
         report = work.encode_report([goal])
         return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report))
 
     async def get(name, task_id):
         response = await get_task(name, task_id)
-        return ports.Task(replace(response.view, own_turns=1))
+        return ports.Task(replace(response.view, facts=RunFacts(own_turns=1)))
 
     monkeypatch.setattr(agent, "send", send)
     monkeypatch.setattr(agent, "get", get)

@@ -18,6 +18,7 @@ from corral.core.chat.commands import AgentKind
 from corral.core.wire import issue_pulls
 from corral.core.wire.costs import TaskCost
 from corral.core.wire.issues import Obstacle, Result
+from corral.core.wire.run_facts import RunFacts
 from tests.contract.bridge.ledger.chat import CAROL, DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.contract.bridge.ledger.test_automatic_retries import IDLE, make_due, script_failures
@@ -81,7 +82,7 @@ class Backlog:
             sent.context_id,
             ports.TaskState.COMPLETED,
             "Opened it.",
-            issue_result=Result(obstacle=script) if script else result,
+            facts=RunFacts(issue_result=Result(obstacle=script) if script else result),
             task_cost=None if script else TaskCost(sent.chat.task, 500_000),
         )
         return ports.Task(view)

@@ -7,6 +7,7 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.intake.notices import room_notices
 from corral.core.wire.issues import LabelEvent, LabelKind
+from corral.core.wire.run_facts import RunFacts
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 
@@ -18,7 +19,7 @@ TASKS = "SELECT owner, room_id, by_label, reason FROM bridge_issues ORDER BY acc
 async def emit(chat, name, kind=LabelKind.ADDED, owner=""):
     cursor = next(CURSORS)
     event = LabelEvent(id=name, kind=kind, project="app", repository="r1", number=12, owner=owner)
-    fields = {"label_event": event, "label_notice": f"News {name}."}
+    fields = {"facts": RunFacts(label_event=event), "notice": f"News {name}."}
     chat.agent.late.put_nowait(ports.LateTask(cursor, name, "labels", "", "", True, "", **fields))
     await chat.wait_for_row("SELECT cursor = $1 FROM bridge_late_cursors", cursor)
 

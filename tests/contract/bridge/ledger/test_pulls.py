@@ -16,6 +16,7 @@ from corral.core.chat.commands import AgentKind
 from corral.core.wire import pulls, work
 from corral.core.wire.chats import digest_user
 from corral.core.wire.pulls import Entry, EventKind, PullEvent
+from corral.core.wire.run_facts import RunFacts
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.contract.bridge.ledger.stub_homeserver import refuse
@@ -93,7 +94,8 @@ class Runner:
         fields = {"task": job["job_id"], "conversation": f"c{number}"} | fields
         event = PullEvent(id=name, kind=kind, pull=f"p{number}", number=number, **fields)
         followed = (job["context_id"] or "", "", job["a2a_message_id"], True, job["sender"])
-        late = ports.LateTask(cursor, f"late-{cursor}", *followed, event, f"News {name}.")
+        facts = RunFacts(pull_event=event)
+        late = ports.LateTask(cursor, f"late-{cursor}", *followed, facts, f"News {name}.")
         self.chat.agent.late.put_nowait(late)
         await self.chat.wait_for_row("SELECT cursor = $1 FROM bridge_late_cursors", cursor)
 

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from corral.core.wire import issues, status_facts
+from corral.core.wire import issues, run_facts, status_facts
 from corral.core.wire.pulls import EventKind, PullEvent
+from corral.core.wire.run_facts import RunFacts
 from corral.cowboy.engine import late_turns, outgoing
 from corral.runner.protocol.messages import Late, RunResult
 from tests.unit.cowboy.engine import stages
@@ -41,7 +42,7 @@ def test_output_waits_for_the_reply_that_it_follows():
 
 def test_only_late_output_carries_an_event_of_a_pull_request():
     event = PullEvent(id="e1", kind=EventKind.TURN, pull="p", number=12)
-    result = replace(REPORT, pull_event=event.encode())
+    result = REPORT.with_facts(RunFacts(pull_event=event))
     model = ModelDeployment(late_output=True)
     request = model.turn(stages.running(model))
     machine = model.driver.machine
@@ -51,7 +52,8 @@ def test_only_late_output_carries_an_event_of_a_pull_request():
     for turn in machine.turns.open.values():
         fields = outgoing.outbox_fields(turn)
         encoded = dict(zip(fields[::2], fields[1::2], strict=True)).get(status_facts.FACTS_FIELD)
-        facts.append((turn.late, status_facts.decode(encoded or "").pull_event))
+        carried = status_facts.decode(encoded or "").carried
+        facts.append((turn.late, run_facts.read(carried).pull_event))
     assert facts == [(False, None), (True, event)]
 
 
@@ -61,11 +63,11 @@ def test_any_result_of_an_issue_task_names_its_pull_request_but_no_label(outcome
     label = issues.LabelEvent(
         id="e1", kind=issues.LabelKind.ADDED, project="shop", repository="r", number=1
     )
-    result = replace(REPORT, outcome=outcome, issue_result=pull.encode())
+    result = replace(REPORT, outcome=outcome).with_facts(RunFacts(issue_result=pull))
     model = ModelDeployment()
     request = model.turn(stages.running(model))
     machine = model.driver.machine
-    labelled = replace(result, label_event=label.encode())
+    labelled = result.with_facts(RunFacts(label_event=label))
     model.post(lambda: machine.on_finished(request.id, request.attempt, labelled))
     model.driver.commit(fail=False)
     (turn,) = machine.turns.open.values()
@@ -73,5 +75,5 @@ def test_any_result_of_an_issue_task_names_its_pull_request_but_no_label(outcome
     fields = outgoing.outbox_fields(turn, auto_continue=True)
     assert fields[::2].count(status_facts.FACTS_FIELD) == 1
     facts = status_facts.decode(fields[fields.index(status_facts.FACTS_FIELD) + 1])
-    assert (facts.issue_result, facts.label_event) == (pull, None)
+    assert run_facts.read(facts.carried) == RunFacts(issue_result=pull)
     assert (facts.failure is not None) == (outcome == "agent_error")

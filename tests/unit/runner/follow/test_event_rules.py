@@ -231,7 +231,7 @@ def test_a_condition_is_news_once_while_it_holds_and_rings_once_for_a_status(tmp
     told = [result.reply.decode().split(": ")[1].split(".")[0][:16] for result in results]
     passed, reviewed = "The checks have ", "`lead` has revie"
     assert told[:6] == [passed, "It conflicts wit", passed, "`me` has reviewe", reviewed, reviewed]
-    assert ['"rings":true' in result.pull_event for result in results] == [1, 1, 1, 0, 1, 0, 0]
+    assert [result.facts["pull_event"]["rings"] for result in results] == [1, 1, 1, 0, 1, 0, 0]
     assert "<code>'[x](https://evil.test) &lt;b&gt;@room</code>" in to_html(
         results[-1].reply.decode()
     )

@@ -110,7 +110,7 @@ class Following:
     def hear(self):
         results = list_spooled(self.folder)[self.heard :]
         self.heard += len(results)
-        events = [(json.loads(one.pull_event)["kind"], one.reply.decode()) for one in results]
+        events = [(one.facts["pull_event"]["kind"], one.reply.decode()) for one in results]
         return [kind if kind == "pushed" else f"{kind} {text}" for kind, text in events]
 
     async def list_pulls(self):

@@ -117,7 +117,7 @@ async def test_a_commit_that_corral_has_not_pushed_gets_a_notice_and_no_turn(pol
     polling.snapshots = {RECORD.number: see("failed")}
     await polling.poller._poll()
     [result] = list_spooled(tmp_path)
-    assert json.loads(result.pull_event)["kind"] == "notice"
+    assert result.facts["pull_event"]["kind"] == "notice"
 
 
 async def test_a_refused_token_is_a_fault_until_a_whole_reading_succeeds(polling):

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("quiet_spool")
 
 
 def list_kinds(folder):
-    return [json.loads(result.pull_event)["kind"] for result in list_spooled(folder)]
+    return [result.facts["pull_event"]["kind"] for result in list_spooled(folder)]
 
 
 def test_a_pull_request_is_announced_once_and_only_to_a_chat(tmp_path):

@@ -199,7 +199,7 @@ async def test_turns_that_post_nothing_still_reach_the_producer(runner, clock):
     await say(runner, "\n".join(["end", *turns]))
     clock.advance(15)
     silence = (await runner.continue_late()).result
-    assert (silence.reply, silence.own_turns) == (QUIET_REPLY.encode(), 2)
+    assert (silence.reply, silence.facts["own_turns"]) == (QUIET_REPLY.encode(), 2)
 
 
 @pytest.mark.suite("ci")

@@ -153,14 +153,14 @@ async def test_background_work_is_charged_and_stopped_with_one_notice(runner, mo
     await runner.say("sh setsid sh job >/dev/null 2>&1 & echo started", **chat("one"))
     (tmp_path / "work/first").touch()
     report = await runner.wait_for(Late)
-    assert (report.result.is_cost_report, report.result.task_cost) == (
+    assert (report.result.facts.get("is_cost_report"), report.result.task_cost) == (
         True,
         billed("one", 300_000),
     )
 
     (tmp_path / "work/rest").touch()
     runner.table.handle(Forget(report.turn, 1))
-    while (notice := await runner.wait_for(Late)).result.is_cost_report:
+    while (notice := await runner.wait_for(Late)).result.facts.get("is_cost_report"):
         runner.table.handle(Forget(notice.turn, 1))
     assert (notice.result.detail, notice.result.failure.task) == (NOTICE, "one")
     assert b"Started, result unknown" in notice.result.work

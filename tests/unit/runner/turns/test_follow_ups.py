@@ -1,11 +1,10 @@
 """A runner follows a pull request on a mock of GitHub, with real sandboxes and homes."""
 
-import json
 import sys
 
 import pytest
 
-from corral.core.wire import pulls, work
+from corral.core.wire import pulls, run_facts, work
 from corral.core.wire.steering import STEER_ID
 from corral.local.servers.wait import until_async
 from corral.runner.follow import poller
@@ -79,7 +78,7 @@ class Chat:
             if late.turn not in self.heard:
                 break
         self.heard.add(late.turn)
-        event = pulls.read_event(json.loads(late.result.pull_event))
+        event = run_facts.read(late.result.facts).pull_event
         assert (event.kind, late.channel) == (kind, b"general"), late.result
         return event, late.result.reply.decode()
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.core.wire import issue_pulls, issues
+from corral.core.wire import issue_pulls, issues, run_facts
 from corral.core.wire.chats import Chat as Origin
 from corral.core.wire.issues import Assignment, IssueState, Obstacle
 from corral.core.wire.steering import STEER_ID
@@ -50,7 +50,7 @@ class Backlog(Chat):
         fields = message("ada", session=session, issue=assignment, one_off=True, task=task)
         result = await self.runner.run(text or f"Do issue {number}.", **fields)
         assert result.outcome == "completed", result
-        facts = issues.decode_result(result.issue_result) or issues.Result()
+        facts = run_facts.read(result.facts).issue_result or issues.Result()
         assert planned.exists() == bool(facts.obstacle)
         planned.unlink(missing_ok=True)
         return result.reply.decode(), facts

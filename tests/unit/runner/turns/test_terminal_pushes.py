@@ -1,6 +1,5 @@
 """The terminal of `corral resume` pushes as its chat does."""
 
-import json
 import re
 
 import pytest
@@ -90,5 +89,5 @@ async def test_a_pull_request_that_a_terminal_opens_is_followed_without_a_messag
             await start(runner, shop)
         handoff.run_terminal(launch, f"{WORK}; {COWBOY} pr open --title Cart")
     assert await clock.pass_timer(follower.Follower._read_terminal_pushes) == 5
-    event = json.loads((await runner.wait_for(Late)).result.pull_event)
+    event = (await runner.wait_for(Late)).result.facts["pull_event"]
     assert (event["kind"], event["number"]) == ("pushed", 1)

@@ -76,7 +76,7 @@ async def test_the_agent_gets_an_own_turn_with_the_exit_status_for_the_works_sen
     await say(runner, f"{SLEEP}\n{report}", b"bob")
     late = await wait_for_news(runner, clock)
     assert b"`job` (exit status 1). Check the result" in late.result.reply
-    assert (late.sender, late.result.own_turns) == (b"ada", 1)
+    assert (late.sender, late.result.facts["own_turns"]) == (b"ada", 1)
 
 
 @pytest.mark.suite("ci")

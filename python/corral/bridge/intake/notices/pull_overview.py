@@ -84,6 +84,6 @@ class PullOverview:
         """One with an open turn waits for the person only while that turn asks a question."""
         working, asking = await self.queries.ledger.fetchrow(SQL["busy"], ghost)
         return [
-            entry._replace(needs_person=entry.pull in asking) if entry.pull in working else entry
-            for entry in report.entries
+            replace(entry, needs_person=entry.pull in asking) if entry.pull in working else entry
+            for entry in report.pulls
         ]

@@ -46,12 +46,12 @@ async def admit_task(
         place = await connection.fetchrow(
             SQL["conversation"], ghost, task.follows_message, task.follows_task, task.context_id
         )
-        if task.pull_event:
+        if task.facts.pull_event:
             admission = EventAdmission(
                 connection=connection,
                 ghost=ghost,
                 task=task,
-                event=task.pull_event,
+                event=task.facts.pull_event,
                 followed=place,
                 late_job=_build_job(ghost, task, place) if place else None,
                 limits=limits,

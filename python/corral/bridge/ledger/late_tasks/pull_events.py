@@ -183,7 +183,7 @@ class EventAdmission:
                 job.job_id,
                 event.pull,
                 event.id,
-                join_paragraphs(self.task.pull_notice, why),
+                join_paragraphs(self.task.notice, why),
                 event.rings,
                 event.audience,
                 self.followed["job_id"] if follows_reply else None,

@@ -115,7 +115,7 @@ class LateWatcher:
             return tasks.code
         for task in tasks:
             crashpoint(crashpoints.LATE_LISTED)
-            if event := task.label_event:
+            if event := task.facts.label_event:
                 chat = await self._label_owners.find_chat(ghost, event)
                 if not isinstance(chat, OwnersChat | str):
                     return "homeserver_unavailable"

@@ -348,7 +348,7 @@ async def finish_if_done(
         together=together,
         context_id=view.context_id or None,
         task_id=view.task_id,
-        own_turns=view.own_turns,
+        own_turns=view.facts.own_turns,
     )
     return True
 

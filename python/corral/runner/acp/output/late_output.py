@@ -13,6 +13,7 @@ from typing import Any
 
 from corral.core.clock import mono_s
 from corral.core.wire.costs import TaskCost
+from corral.core.wire.run_facts import RunFacts
 from corral.runner.acp.driver import Driver
 from corral.runner.acp.machine import effects, events
 from corral.runner.acp.machine.items import Item
@@ -152,7 +153,8 @@ class LateOutput:
 
     def post_cost(self, cost: TaskCost, request: PrepareRequest | None) -> None:
         """Post a task's total alone. It is no message, and no turn of the agent's."""
-        result = replace(self._build_reply(QUIET_REPLY), task_cost=cost, is_cost_report=True)
+        result = replace(self._build_reply(QUIET_REPLY), task_cost=cost)
+        result = result.with_facts(RunFacts(is_cost_report=True))
         self._spool.add(self._build_event_for(request, result))
 
     def post_stop(self, item: Item, reason: str) -> None:
@@ -231,7 +233,7 @@ class LateOutput:
         state = self._driver.state
         result = self.add_cost(result)
         if result.outcome == RunOutcome.COMPLETED:
-            result = replace(result, own_turns=state.unreported_turns)
+            result = result.with_facts(RunFacts(own_turns=state.unreported_turns))
         self._driver.feed(events.OutputStored(result, is_message))
         replaced = None
         if not state.has_work_to_lose:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from corral.core.wire import run_facts
 from corral.runner.acp.work.work_log import WorkStore
 from corral.runner.protocol.messages import Late, RunOutcome, RunResult, RunState
 from corral.runner.protocol.names import session_id
@@ -55,7 +56,7 @@ class PushLines:
             send(state)
 
     async def complete_late(self, event: Late) -> Late:
-        if event.result.pull_event or event.result.label_event:  # Corral's own words
+        if event.result.facts.keys() & run_facts.EVENTS:  # Corral's own words
             return event
         session = session_id(self._agent, self._source, event.channel or b"")
         return replace(event, result=await self._add_line(session, event.turn, event.result))

@@ -12,6 +12,7 @@ from corral.core.crashpoints import crashpoint, register
 from corral.core.diagnosis.findings import Finding
 from corral.core.ids import hex_id
 from corral.core.wire.issues import LabelEvent
+from corral.core.wire.run_facts import RunFacts
 from corral.runner.follow.labels import rules
 from corral.runner.follow.labels.rules import Event, Findings, LabelRecord
 from corral.runner.follow.poll_failures import PollFailures
@@ -139,7 +140,7 @@ class LabelPoller:
 
     def _send(self, project: str, repository: str, event: Event) -> bool:
         """Queue an event for the bridge, and return whether it is on disk."""
-        encoded = LabelEvent(
+        label_event = LabelEvent(
             id=hex_id("cowboy/label-event/1", repository, str(event.number), event.key, event.kind),
             kind=event.kind,
             project=project,
@@ -147,9 +148,10 @@ class LabelPoller:
             number=event.number,
             owner=self._context.plan.projects[project].get("issue_owner", ""),
             handed_over_s=parse_time_ms(event.time) // 1000 if event.time else 0,
-        ).encode()
+        )
+        facts = RunFacts(label_event=label_event).to_json()
         text = event.text or f"Issue {event.number}: its label was {event.kind}."
-        result = RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True, label_event=encoded)
+        result = RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True, facts=facts)
         turn = self._spool.new_id()
         _log.info("label_event", number=event.number, kind=event.kind, turn_id=turn)
         late = Late(turn, result, after="", after_attempt=0, sender=None, channel=None, thread=None)

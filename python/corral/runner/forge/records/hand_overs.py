@@ -40,7 +40,7 @@ def update_record(record: Mapping[str, Any], assignment: Assignment) -> dict[str
     Every message of a task has the same one. A reply to an earlier task of the conversation has an
     older one, which changes nothing.
     """
-    is_newer = assignment.handed_over_s > read_time(record, "handed_over_s")
+    is_newer = assignment.handed_over_s > read_time(record.get("handed_over_s"))
     if assignment.starts or is_newer or "digest" not in record:
         return {**record, "handed_over_s": assignment.handed_over_s, "digest": assignment.digest}
     return dict(record)
@@ -54,6 +54,6 @@ def read_hand_over(route: ForgeRoute) -> HandOver:
     digest = record.get("digest")
     if not isinstance(digest, str):
         return HandOver()
-    if time_s := read_time(record, "handed_over_s"):
+    if time_s := read_time(record.get("handed_over_s")):
         return HandOver(datetime.fromtimestamp(time_s, UTC).strftime(TIME_FORMAT), digest)
     return HandOver(digest=digest)

@@ -1,9 +1,9 @@
 """Name an issue task's pull request among the facts of its results."""
 
 from collections.abc import Mapping
-from dataclasses import replace
 
 from corral.core.wire.issues import Result
+from corral.core.wire.run_facts import RunFacts
 from corral.runner.forge.records import journal
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.statuses.status import Status
@@ -18,7 +18,7 @@ def add_pull(channel: Channel, result: RunResult, statuses: Mapping[str, Status]
     `statuses` are the forge's latest words on its branches. They supply what a kill has kept out
     of the journal.
     """
-    if result.issue_result or not channel.has_record(records.ISSUE):
+    if "issue_result" in result.facts or not channel.has_record(records.ISSUE):
         return result
     entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL))
     for entry in reversed(entries):
@@ -27,6 +27,6 @@ def add_pull(channel: Channel, result: RunResult, statuses: Mapping[str, Status]
         if entry.step is Step.OPENING and status and status.pull:
             url = status.pull.url
         if number := journal.PULL_NUMBER.search(url):
-            facts = Result(pull_number=int(number[1]), pull_url=url)
-            return replace(result, issue_result=facts.encode())
+            pull = Result(pull_number=int(number[1]), pull_url=url)
+            return result.with_facts(RunFacts(issue_result=pull))
     return result
