@@ -1,6 +1,5 @@
 """What a poller stores and reports after a poll, and what it leaves alone."""
 
-import json
 from dataclasses import replace
 
 import pytest
