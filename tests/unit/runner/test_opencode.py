@@ -4,12 +4,14 @@ import contextlib
 import json
 import sqlite3
 from fnmatch import fnmatchcase
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from corral.core.failures.kinds import Kind
 from corral.cowboy import presets
 from corral.runner.acp.errors import ErrorSigns
+from corral.runner.acp.session.live_session import Session
 from corral.runner.vendors.opencode import Opencode
 from corral.runner.vendors.opencode_models import CONFIG, find_configured_model
 from corral.runner.vendors.opencode_permissions import PERMISSION
@@ -155,6 +157,17 @@ def test_a_provider_in_the_new_form_goes_through_the_proxy():
 def test_the_name_of_an_error_gives_its_kind(name, kind):
     _, failure = ErrorSigns().explain("-32603 Internal error: no", {"errorName": name}, "OpenCode")
     assert failure.kind == kind
+
+
+async def test_after_a_background_command_the_session_is_reopened_before_a_prompt():
+    connection = Mock(vendor=Opencode("OpenCode", "2.2.5"), call=AsyncMock())
+    session = Session(connection, Mock())
+    for is_background in (False, True):
+        arguments = {"command": "make", "background": is_background}
+        connection.vendor.translate_update({"kind": "execute", "rawInput": arguments})
+        await session.end_hidden_turn()
+    methods = [call.args[0] for call in connection.call.call_args_list]
+    assert methods == ["session/close", "session/resume"]
 
 
 def test_a_session_moves_without_other_sessions_or_logins(tmp_path):
