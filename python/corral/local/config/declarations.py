@@ -32,7 +32,7 @@ class Setting:
     def limits(self) -> list[Any]:
         """The constraints of the field, and of the first alternative of its type."""
         limits = list(self.field.metadata)
-        first = next(iter(get_args(self.field.annotation)), None)
+        first: Any = next(iter(get_args(self.field.annotation)), None)
         if get_origin(first) is Annotated:
             limits += FieldInfo.from_annotation(first).metadata
         return limits
