@@ -125,7 +125,7 @@ def test_sums_are_those_of_the_texts(rendered: render.Rendered) -> None:
 def test_everything_that_is_named_is_there(rendered: render.Rendered) -> None:
     made = [*rendered.files, *rendered.links]
     texts = [*rendered.units.values(), *(file.text for file in rendered.files.values())]
-    without_programs = ("-glibc-locales-2.40", "-glibcLocales-2.40")
+    without_programs = ("-glibc-locales-2.44", "-glibcLocales-2.44")
     for text in texts:
         for path in derivations.references(text):
             known = any(one == path or one.startswith(f"{path}/") for one in made)
