@@ -302,7 +302,7 @@ async def test_the_schedule_tool(lab, agent):
 
         async def remind():  # Codex does not wait for a server to start
             reply = await approve_all(chat, await chat.say(call("schedule", **request)))
-            return b"no tool" not in reply.content and reply
+            return b"corral_attachments" in reply.fields and reply
 
         reply = await house.until_async(remind, "the schedule tool")
         [part] = json.loads(reply.fields[b"corral_attachments"])

@@ -123,10 +123,12 @@ def test_each_form_of_a_model_is_read(tmp_path, config):
     assert find_configured_model(environment, tmp_path) == "own/coder"
 
 
-@pytest.mark.parametrize(("model", "is_refused"), [("ollama/down", True), ("anthropic/b", False)])
+@pytest.mark.parametrize(
+    ("model", "is_refused"), [("ollama/down", True), ("", True), ("openrouter/b", False)]
+)
 def test_no_other_provider_stands_in_for_a_missing_model(tmp_path, model, is_refused):
     environment = {"HOME": str(tmp_path), CONFIG: json.dumps({"model": model})}
-    offered = ["anthropic/a", "anthropic/b"]
+    offered = ["openrouter/a", "openrouter/b"]
     change = Opencode("OpenCode", "2.2.5").review_model(offered[0], offered, environment, tmp_path)
     assert bool(change and change.problem) == is_refused
 

@@ -172,8 +172,9 @@ class Opencode(Vendor):
         """Without a usable configured model, it falls back to opencode.ai or another provider."""
         configured = find_configured_model(environment, folder)
         is_version_2 = self.version is not None and self.version >= (2, 0)
-        is_substitute = is_version_2 and configured and configured not in offered
-        if not (current.startswith(_OWN) or is_substitute):
+        # Among OpenRouter's models, version 2 chooses one of any company.
+        is_unchosen = configured not in offered if configured else current.startswith("openrouter/")
+        if not (current.startswith(_OWN) or (is_version_2 and is_unchosen)):
             return None
         if configured == current:
             return None
