@@ -216,6 +216,21 @@ def test_an_edit_between_the_command_and_its_query_is_hidden(server, task):
     assert NO_DESCRIPTION in task.show()
 
 
+@on(GITHUB, FORGEJO, GiteaRepository)
+def test_without_edit_times_the_query_tells_of_a_strangers_last_change(server, task):
+    def look_up(number):
+        query = IssueQuery(task.route, {number: []}, 60)
+        (facts,) = asyncio.run(lookup_main.read_issues(query))
+        return facts.changed_s
+
+    written_s = task.hand_over().handed_over_s
+    assert look_up(task.number) < written_s
+    task.wait()
+    server.edit_issue(task.number, "eve", body="LATE")
+    assert (look_up(task.number) > written_s) is (server.kind == "gitea")
+    assert look_up(server.add_issue("New", "New text", "ann")) == 0
+
+
 @on(GITHUB)
 def test_other_places_hold_no_strangers_text(server, task):
     task.hand_over()

@@ -32,9 +32,10 @@ _STATES: Final = {
     IssueState.UNKNOWN: _UNKNOWN,
 }
 _TITLE_MAX_CHARS: Final = 80
+_HAND_OVER_ERROR_S: Final = 10  # its time is early by as long as the query took
 
 
-def explain_entry(entry: Entry) -> str | None:
+def explain_entry(entry: Entry, handed_over_s: int) -> str | None:
     """Return why the runner's facts rule out a task, or None."""
     if entry.state is not IssueState.OPEN:
         return _STATES[entry.state]
@@ -42,6 +43,9 @@ def explain_entry(entry: Entry) -> str | None:
         return TAKEN_ELSEWHERE
     if entry.open_pull:
         return f"its pull request {entry.open_pull} is still open"
+    if handed_over_s and entry.changed_s > handed_over_s + _HAND_OVER_ERROR_S:
+        # An edit leaves no event, so a later comment would cover it up.
+        return "it may have been edited since your message; read it, and send it again"
     return None
 
 

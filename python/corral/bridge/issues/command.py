@@ -182,7 +182,7 @@ async def _accept_issues(
             refused[issue_replies.OTHER_REPOSITORY].append(reference.number)
     for number in dict.fromkeys(numbers):
         entry = entries.get(number) or Entry(number=number, state=IssueState.UNKNOWN)
-        if reason := issue_replies.explain_entry(entry):
+        if reason := issue_replies.explain_entry(entry, report.forge_time_s):
             refused[reason].append(number)
             continue
         request = _build_request(row, report, entry, arguments.instructions)

@@ -50,6 +50,7 @@ class Entry:
     digest: Id = ""  # of its title and description; empty if its author is a writer
     open_pull: Number = 0  # the number of an open pull request from one of its tasks
     is_other_home: Flag = False  # that pull request is another home's, so no chat here may name it
+    changed_s: Time = 0  # a non-writer's issue's last change, if the forge dates no edits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

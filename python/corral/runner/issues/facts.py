@@ -17,6 +17,7 @@ class IssueFacts(NamedTuple):
     open_pulls: Mapping[str, int] = {}  # their numbers, by the branches that were asked about
     error: str = ""  # why its state is unknown
     forge_time_s: int = 0  # when it was read, by the forge's clock
+    changed_s: int = 0  # as that of an `Entry`
 
 
 def find_obstacle(assignment: Assignment, facts: IssueFacts, label: str) -> Obstacle | None:

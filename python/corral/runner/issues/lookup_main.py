@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Final
 
 from corral.core.text import storable
@@ -67,14 +68,19 @@ class _Lookup:
         if issue.author not in self._writers:
             writers = await fact_readers.read_writers(forge, [issue.author], is_strict=True)
             self._writers.update(writers)
+        is_by_writer = bool(self._writers[issue.author]) and not issue.is_by_bot
+        changed_s = 0
+        if forge.route["kind"] == "gitea" and issue.updated and not is_by_writer:
+            changed_s = int(datetime.fromisoformat(issue.updated).timestamp())
         return IssueFacts(
             state=IssueState.OPEN,
             title=title,
             digest=digest_issue(issue),
-            is_by_writer=bool(self._writers[issue.author]) and not issue.is_by_bot,
+            is_by_writer=is_by_writer,
             labels=issue.labels,
             open_pulls=await self._find_open_pulls(branches),
             forge_time_s=forge.client.forge_time_s,
+            changed_s=changed_s,
         )
 
     async def _find_open_pulls(self, branches: Sequence[str]) -> dict[str, int]:

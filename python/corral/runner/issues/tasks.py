@@ -200,6 +200,7 @@ def _describe_issue(number: int, facts: IssueFacts, own_branches: Sequence[str])
         digest="" if facts.is_by_writer else facts.digest,
         open_pull=max(own or facts.open_pulls.values(), default=0),
         is_other_home=bool(facts.open_pulls) and not own,
+        changed_s=facts.changed_s,
     )
 
 

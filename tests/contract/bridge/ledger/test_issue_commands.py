@@ -132,6 +132,21 @@ async def test_the_hand_over_is_when_the_command_was_written_by_the_forges_clock
     assert 1800 <= FORGE_TIME_S - runner.tasks[0].handed_over_s < 2100
 
 
+async def test_an_issue_that_has_changed_before_its_query_is_not_taken(chat, runner):
+    for number, age_s in {1: 900, 2: 300, 3: FORGE_TIME_S}.items():  # the last has no time
+        changed_s = FORGE_TIME_S - age_s
+        runner.entries[number] = Entry(number=number, state=IssueState.OPEN, changed_s=changed_s)
+    await chat.start()
+    event = chat.add_message("!issue 1 2 3", room=DIRECT)
+    await chat.deliver(event | {"unsigned": {"age": 600_000}})
+    reply = await chat.wait_for_post(event["event_id"], DIRECT)
+    assert "- #2: it may have been edited since your message" in reply["content"]["body"]
+    assert await chat.ledger.fetchval(NUMBERS) == [1, 3]
+    runner.entries[2] = replace(runner.entries[2], changed_s=FORGE_TIME_S)  # just now
+    await runner.ask("!issue 2")
+    assert await chat.ledger.fetchval(NUMBERS) == [1, 3, 2]
+
+
 async def test_stopping_everything_drops_a_command_that_has_no_reply_yet(chat, runner):
     runner.is_online.clear()
     await chat.start()
