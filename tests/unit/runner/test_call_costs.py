@@ -12,8 +12,8 @@ from corral.runner.spending.lookup_main import look_up
 from corral.runner.spending.prices import PriceList
 from corral.runner.spending.rates import Basis, Price
 from tests.harness.counting import serve_in_process
+from tests.unit.runner.test_counting import DONE, encode
 from tests.unit.runner.test_counting import bench as bench  # noqa: PLC0414
-from tests.unit.runner.test_counting import encode
 
 OPUS = "claude-opus-5-5"  # 4 and 20 USD for a million tokens
 FABLE = "claude-fable-5"  # 10 and 50
@@ -75,6 +75,19 @@ async def test_a_stated_cost_in_usd_counts(count, stated, micros):
 async def test_only_the_users_prices_replace_a_stated_cost(count, table, micros):
     total = await count({"model": "house", "usage": CHAT_TOKENS | {"cost": 0.5}}, table=table)
     assert (total.micros, total.is_guess) == (micros, False)
+
+
+@pytest.mark.parametrize("model", [OPUS, "house"])
+async def test_a_stated_cost_counts_if_its_chunk_has_no_finish_reason(bench, model):
+    text = {"model": model, "choices": [{"delta": {"content": "Hi"}, "finish_reason": "stop"}]}
+    usage = {"model": model, "choices": [{"delta": {}}], "usage": CHAT_TOKENS | {"cost": 0.001}}
+    bench.chunks = [*encode(text, usage), DONE]
+    bench.price = PriceList({}).price
+    meter = await bench.start()
+    async with serve_in_process(bench.origin, meter.spec) as url:
+        await bench.call(url, "/v1/chat/completions")
+    total = await meter.settle()
+    assert (total.micros, total.is_known) == (1000, True)
 
 
 async def test_a_cost_in_a_streams_first_event_is_not_its_total(count):

@@ -160,7 +160,10 @@ class Call:
 
     def observe(self, chunk: bytes) -> None:
         """Call before the agent gets the chunk."""
-        if self._reader.feed(chunk) or chunk.endswith(b"[DONE]\n\n"):
+        is_final = self._reader.feed(chunk)
+        if chunk.endswith(b"[DONE]\n\n"):  # a gateway's usage may come without a finish reason
+            self.finish()
+        elif is_final:
             self._store_final()
 
     def record_progress(self) -> None:
