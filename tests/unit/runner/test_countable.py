@@ -115,6 +115,7 @@ def test_the_doctor_reports_a_cap_without_a_key(plan):
         (ANTHROPIC, {}, Terms(25_000_000, is_billed=True)),
         (ANTHROPIC, {"task_cost_max": 40}, Terms(40_000_000, is_strict=True, is_billed=True)),
         (ANTHROPIC, {"task_cost_max": False}, Terms(is_billed=True)),
+        (ANTHROPIC | {"CLAUDE_CODE_OAUTH_TOKEN": "token"}, {}, Terms(25_000_000, is_billed=True)),
         ({"CLAUDE_CODE_OAUTH_TOKEN": "token"}, {}, Terms()),
         ({"CLAUDE_CODE_OAUTH_TOKEN": "token"}, {"task_cost_max": 1}, Terms(10**6, is_strict=True)),
     ],

@@ -67,9 +67,15 @@ def _find_missing_key(command: Sequence[str], variables: Mapping[str, str]) -> s
 
 
 def is_billed_by_use(command: Sequence[str], variables: Mapping[str, str]) -> bool:
-    """Whether an isolated agent gets the default limits: it is counted, and has no subscription."""
+    """Whether an isolated agent gets the default limits: it is counted, and uses no subscription.
+
+    Claude prefers an API key to a subscription's token for the same server.
+    """
     if find_bypass(command, variables):
         return False
     vendor = find_command_vendor(command)
     candidates = (vendor,) if vendor.provider else VENDORS
-    return not any(candidate.list_subscription_tokens(variables) for candidate in candidates)
+    tokens = {name for one in candidates for name in one.list_subscription_tokens(variables)}
+    endpoints = vendor.select_model_endpoints(apis.list_endpoints(command, variables), variables)
+    keyed_urls = {endpoint.url for endpoint in endpoints if endpoint.variable not in tokens}
+    return all(endpoint.url in keyed_urls for endpoint in endpoints)
