@@ -24,6 +24,12 @@ class BudgetSettings(BaseModel):
         default=None, ge=0, description="Counted cost in USD, or else what the agent reports."
     )
 
+    @field_validator("*", mode="before")
+    @classmethod
+    def _unset_false(cls, value: object) -> object:
+        """As in `daily_cost_max`, `false` is no limit. It would otherwise be read as 0."""
+        return None if value is False else value
+
 
 class AgentSettings(BaseModel):
     """One agent: its ghost in Matrix and its A2A address."""

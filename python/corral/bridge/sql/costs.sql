@@ -3,9 +3,11 @@
 -- name: record_report
 -- The task $2 of agent $1 has reached the total $3 outside a turn; $4 `has_unpriced`. Charge the
 -- increase to $5, whose work goes on in room $6, thread $7 and conversation $8. Needs `lock_task`.
--- $9 is `is_guess`, and $10 the billed part of the total.
+-- $9 is `is_guess`, and $10 the billed part of the total. A webhook's task has no $5, and the webhook pays.
 WITH known AS (
-    SELECT round(($3::float8 - cost)::numeric, 6)::float8 AS increase
+    SELECT round(($3::float8 - cost)::numeric, 6)::float8 AS increase,
+           coalesce(nullif($5::text, ''),
+                    (SELECT bridge_payer(d) FROM bridge_delegations AS d WHERE job_id = $2), '') AS payer
       FROM bridge_task_costs WHERE ghost = $1 AND task = $2
 ), task AS (
     UPDATE bridge_task_costs
@@ -15,13 +17,13 @@ WITH known AS (
       FROM known WHERE ghost = $1 AND task = $2 AND (increase > 0 OR $4)
 ), counted AS (
     INSERT INTO bridge_counted_costs AS c
-    SELECT $1, $2, date_bin('15 minutes', statement_timestamp(), 'epoch'), $5, true, $10::float8, $9
+    SELECT $1, $2, date_bin('15 minutes', statement_timestamp(), 'epoch'), payer, true, $10::float8, $9
       FROM known WHERE increase > 0 AND ($9 OR $10::float8 > 0)
     ON CONFLICT (ghost, task, starts_at, payer, unprompted) DO UPDATE
        SET billed_cost = greatest(c.billed_cost, excluded.billed_cost), is_guess = c.is_guess OR excluded.is_guess
 )
 INSERT INTO bridge_usage AS u
-SELECT date_bin('15 minutes', statement_timestamp(), 'epoch'), $1, $5, true, 0, 0, increase
+SELECT date_bin('15 minutes', statement_timestamp(), 'epoch'), $1, payer, true, 0, 0, increase
   FROM known WHERE increase > 0
 ON CONFLICT (starts_at, ghost, payer, unprompted) DO UPDATE SET cost = u.cost + excluded.cost;
 
@@ -57,8 +59,10 @@ SELECT pg_notify('bridge_work', job_id) FROM job;
 
 -- name: list_background
 -- The tasks that have cost something outside a turn within $1.
-SELECT ghost, task, sender AS payer, bridge_task_origin(ghost, task) AS origin, background_at
-  FROM bridge_task_costs
+SELECT ghost, task, bridge_task_origin(ghost, task) AS origin, background_at,
+       coalesce(nullif(sender, ''),
+                (SELECT bridge_payer(d) FROM bridge_delegations AS d WHERE job_id = t.task), '') AS payer
+  FROM bridge_task_costs AS t
  WHERE changed_at > statement_timestamp() - $1::interval
    AND background_at > statement_timestamp() - $1::interval;
 

@@ -50,7 +50,7 @@ def _describe_day(name: str, bridge: Mapping[str, Any]) -> str:
     entry = bridge.get("agents", {}).get(name, {})
     setting = "budget" if "budget" in entry else "agent_budget"
     budget = entry.get("budget", bridge.get("agent_budget", {}))
-    if "cost" in budget:
+    if budget.get("cost", False) is not False:
         return f"Its work is stopped at {budget['cost']} USD a day ({setting})."
     if limit := entry.get("daily_cost_max"):
         return f"Its work is stopped at {limit} USD a day (daily_cost_max)."

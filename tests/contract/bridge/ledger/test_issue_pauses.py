@@ -132,6 +132,13 @@ async def test_a_stop_ends_a_paused_task_and_its_follow_ups(chat, backlog, total
     assert await backlog.accept(1) == [Acceptance.CONTINUED]
 
 
+async def test_a_bare_stop_says_how_to_end_a_paused_task(chat, backlog, totals):
+    await pause(chat, backlog, totals)
+    await chat.write("!stop", room=DIRECT)
+    await chat.wait_for_post("1 issue task goes on. To stop one, reply", DIRECT)
+    assert "Issue 1: paused until" in await list_issues(chat)
+
+
 async def test_a_task_whose_issue_was_closed_meanwhile_does_not_go_on(chat, backlog, totals):
     await pause(chat, backlog, totals)
     backlog.scripts[1] = Obstacle.CLOSED

@@ -15,6 +15,7 @@ from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind
 from corral.core.wire import pulls, work
 from corral.core.wire.chats import digest_user
+from corral.core.wire.costs import TaskCost
 from corral.core.wire.pulls import Entry, EventKind, PullEvent
 from corral.core.wire.run_facts import RunFacts
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
@@ -26,6 +27,7 @@ from tests.contract.bridge.ledger.test_automatic_retries import (
     make_due,
     script_failures,
 )
+from tests.harness.bridge.peers import OneTask
 from tests.unit.bridge.sample_events import in_thread, reply
 
 pytestmark = pytest.mark.suite("ci")
@@ -332,6 +334,23 @@ async def test_a_turn_beyond_the_budget_is_a_notice_in_the_thread(chat, runner):
     assert runner.events == ["first"]
     posts = chat.find_posts("mended") + chat.find_posts(pull_texts.OVER_BUDGET)
     assert [post["content"]["m.relates_to"]["event_id"] for post in posts] == [root] * 3
+
+
+async def test_a_budget_stops_a_running_turn_and_not_the_following(chat, runner, monkeypatch):
+    def view(task, plain=OneTask.view):
+        total = TaskCost(task.submission.chat.task, 1_000_000)
+        return replace(plain(task), task_cost=total if task.submission.chat.pull else None)
+
+    monkeypatch.setattr(OneTask, "view", view)
+    runner.scripts["first"] = "task inf mending"
+    await chat.start(unprompted_budget={"cost": 1})
+    await runner.request()
+    await runner.settle("first")
+    assert len(chat.find_posts("is used up, so I stopped", DIRECT)) == 1
+    await runner.settle("second")
+    await chat.start()
+    await runner.settle("third")
+    assert runner.events == ["first", "third"]
 
 
 async def test_without_a_person_there_are_only_notices(chat, runner):

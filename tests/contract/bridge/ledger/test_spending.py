@@ -10,8 +10,10 @@ from corral.bridge.budgets import Budgets
 from corral.bridge.cli.budgets import _format_row as format_budget
 from corral.bridge.intake.commands.retries import GO_ON
 from corral.bridge.ledger.operators import listing
-from corral.bridge.ledger.queue import dependents
+from corral.bridge.ledger.queue import dependents, unprompted
+from corral.bridge.ledger.queue.unprompted import UnpromptedJob
 from corral.bridge.ledger.spending.budgets import list_budgets
+from corral.bridge.origins import Origin
 from corral.core.clock import wall_ms
 from corral.core.diagnosis.listing import Query
 from corral.core.failures.kinds import Kind
@@ -33,6 +35,11 @@ RUNNING = "SELECT count(*) = $1 FROM bridge_delegations WHERE state = 'awaiting_
 IDLE = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
 STOPPED = "daily budget is used up, so I stopped"
 MARKS = ("has_unpriced", "is_guess", "billed_micros")
+HOOK_ROOM = "!hooks:example.org"
+HOOK_BUDGETS = [
+    {"sender_budgets": {"webhook:ci": {"cost": 1}}},
+    {"unprompted_budget": {"cost": 1.25}},  # of which its share is 1
+]
 CURSORS = itertools.count(1)
 
 
@@ -128,6 +135,11 @@ async def test_the_daily_limit_covers_only_todays_part_of_a_task(chat, shown):
     assert await chat.ask("task 0 b", room=DIRECT) == "agent_budget_exhausted"
 
 
+async def test_false_is_no_limit_in_a_budget(chat):
+    await start(chat, scout={"budget": {"cost": False, "runs": False}})
+    assert await chat.ask("task 0 a", room=DIRECT) == "answered"
+
+
 async def test_a_stopped_task_can_be_retried_once_its_budget_allows_that(chat, shown):
     shown["a"] = {"micros": 1_000_000}
     await start(chat, sender_budgets={ALICE: {"cost": 1}})
@@ -213,6 +225,36 @@ async def test_the_unprompted_budget_stops_only_the_background_work_of_a_schedul
     await chat.wait_for_row("SELECT terminal_at FROM bridge_delegations")
     await report_cost(chat, 1_000_000)
     await chat.wait_for_post("A daily budget is used up", DIRECT)
+    assert stops == [("scout", Action.STOP_TASK)]
+
+
+async def run_webhook(chat, text):
+    chat.server.create_room(HOOK_ROOM, ALICE, SCOUT)
+    job = UnpromptedJob(
+        origin=Origin.WEBHOOK, name="ci", key="1", room_id=HOOK_ROOM, ghost="scout", prompt=text
+    )
+    async with unprompted.open_locked(chat.ledger) as connection:
+        await unprompted.admit(connection, [job], chat.bridge.settings.limits, has_lock=True)
+
+
+@pytest.mark.parametrize("budget", HOOK_BUDGETS)
+async def test_a_budget_stops_a_webhooks_run(chat, shown, budget):
+    shown["a"] = {"micros": 1_000_000}
+    await start(chat, **budget)
+    await run_webhook(chat, "task inf a")
+    await chat.wait_for_post("is used up, so I stopped", HOOK_ROOM)
+
+
+@pytest.mark.parametrize("budget", HOOK_BUDGETS)
+async def test_a_webhook_pays_for_its_background_work(chat, shown, stops, budget):
+    chat.agent.card_answer = replace(chat.agent.card_answer, chat=True)
+    shown["a"] = {"micros": 600_000}
+    await start(chat, **budget)
+    await run_webhook(chat, "task 0 a")
+    await chat.wait_for_row("SELECT terminal_at FROM bridge_delegations")
+    await report_cost(chat, 1_000_000)
+    assert await chat.ledger.fetchval(f"{SPENT} WHERE payer = 'webhook:ci'") == 1
+    await chat.wait_for_post("A daily budget is used up", HOOK_ROOM)
     assert stops == [("scout", Action.STOP_TASK)]
 
 

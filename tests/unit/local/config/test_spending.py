@@ -34,6 +34,7 @@ def start(configure, tmp_path):
         ("--bridge --no-task-cost-max", ["a task has no cap", DAY], 100),
         ("--bridge --bridge-setting=agent_budget.runs=5", [DAY], 100),
         ("--bridge --bridge-setting=agent_budget.cost=300", ["300 USD a day (agent_budget)"], 100),
+        ("--bridge --bridge-setting=agents.scout.budget.cost=false", [DAY], 100),
         ("--bridge --bridge-setting=agents.scout.daily_cost_max=false", ["has no limit"], False),
     ],
 )
