@@ -104,7 +104,7 @@ class JournalTracker:
     def catch_up_all(self, channels: Path, *, adopts_old_journals: bool) -> None:
         """Update the followed pull requests from all conversations' newly logged pushes.
 
-        The runner does this at its start. A log of release 0.9 names no source, so only a source
+        The runner does this at its start. A journal of release 0.9 names no source, so only one
         with `adopts_old_journals` reads it.
         """
         for path in channels.glob(f"*.{records.FORGE_JOURNAL}"):

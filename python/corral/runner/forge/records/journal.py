@@ -41,7 +41,7 @@ class Step(StrEnum):
 class Entry(NamedTuple):
     """One line in a journal: what happened to one branch.
 
-    The branch's name lacks `refs/heads/`. Release 0.9 skips an entry with a new step or a new
+    The branch's name lacks `refs/heads/`. Release 0.11 skips an entry with a new step or a new
     field, so known steps get no further field.
     """
 
