@@ -90,9 +90,12 @@ class AcpSource:
         self.push_lines = PushLines(agent, name, self.pushes, self.work, self.find_channel)
         if plan.forges:
             self.spool.complete = self.push_lines.complete_late
-        self.pool = Pool(
-            agent=agent,
-            plan=plan,
+        self.pool = self._create_pool()
+
+    def _create_pool(self) -> Pool:
+        return Pool(
+            agent=self.agent,
+            plan=self.plan,
             roster=self.roster,
             projects=self.projects,
             unanswered=self.unanswered,
