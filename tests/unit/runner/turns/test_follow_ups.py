@@ -147,16 +147,16 @@ async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, moc
     passed, notice = await chat.hear("notice")
     assert "The checks have passed, and it has no conflict." in notice
     assert passed.rings
-    (entry,) = (await chat.list_pulls("ada", room="another")).entries
+    (entry,) = (await chat.list_pulls("ada", room="another")).pulls
     assert (entry.title, entry.needs_person) == ("Cart", True)
-    assert not (await chat.list_pulls("bob")).entries
-    assert not (await chat.list_pulls("ada", "bob", room="team")).entries
+    assert not (await chat.list_pulls("bob")).pulls
+    assert not (await chat.list_pulls("ada", "bob", room="team")).pulls
 
     await chat.lose_access("bob", "general")
     await chat.lose_access("ada", "another")
-    assert (await chat.list_pulls("ada")).entries
+    assert (await chat.list_pulls("ada")).pulls
     await chat.lose_access("ada", "general")
-    assert not (await chat.list_pulls("ada")).entries
+    assert not (await chat.list_pulls("ada")).pulls
 
     await chat.say(f"sh git pull -q --no-rebase; {WORK}", task="second")
     await chat.hear("pushed")
@@ -166,7 +166,7 @@ async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, moc
     retried = await chat.run_job(second, "show cwd", start_by_ms=4 * 10**12)
     assert retried.startswith("I will not continue, because the pull request has ended")
     assert MOVED in await chat.say("hello", task="third")
-    assert not (await chat.list_pulls("ada")).entries
+    assert not (await chat.list_pulls("ada")).pulls
 
 
 @pytest.mark.suite("full")
@@ -195,7 +195,7 @@ async def test_a_request_deals_with_what_it_shows_and_release_0_9_leaves_no_past
     await chat.restart()
 
     async def is_read():
-        return any(entry.age_s is not None for entry in (await chat.list_pulls("ada")).entries)
+        return any(entry.age_s is not None for entry in (await chat.list_pulls("ada")).pulls)
 
     await chat.poll_until(until_async(is_read, WAIT_S, "the first reading"))
     mock.add_review(1, "lead", "commented", "New remark")

@@ -18,7 +18,7 @@ def report(amount):
 
 async def test_a_pull_request_costs_what_has_pushed_it_and_its_follow_ups(chat, mock):
     async def read_status():
-        (entry,) = (await chat.list_pulls("ada")).entries
+        (entry,) = (await chat.list_pulls("ada")).pulls
         return entry.status
 
     assert "Cost" not in await read_status()
