@@ -430,7 +430,7 @@ async def test_a_stop_reaches_a_task_between_two_starts(chat, backlog, monkeypat
     backlog.scripts = {1: Obstacle.NO_CLONE}
     await chat.start(**SETTINGS)
     with monkeypatch.context() as patch:
-        patch.setattr(scheduler.issue_endings, "settle_tasks", skip)
+        patch.setattr(scheduler.endings, "settle_tasks", skip)
         await backlog.accept(1)
         await backlog.see_started(1)
         await chat.wait_for_row(IDLE)
