@@ -17,13 +17,15 @@ let
 
   # Defaults for an agent, which may be behind this host's gateway. Its timeouts come from its card.
   agentDefaults =
-    url:
+    options:
     let
-      served = findServed url;
+      served = findServed options.url;
+      budget = lib.defaultTo cfg.settings.agent_budget options.budget;
+      hasCost = budget.cost or null != null;
       # The limit covers only what the agent's runner reports as counted on an API key.
       mayBeCounted = served == null || config.services.cowboy.agents.${served.name}.isolate or true;
     in
-    lib.optionalAttrs mayBeCounted { daily_cost_max = 100; }
+    lib.optionalAttrs (mayBeCounted && !hasCost) { daily_cost_max = 100; }
     // lib.optionalAttrs (served != null && served.description != "") {
       inherit (served) description;
     };
@@ -152,7 +154,7 @@ rec {
 
   agentSettings =
     agent: options:
-    agentDefaults options.url
+    agentDefaults options
     // withoutUnset (
       removeAttrs options [
         "name"

@@ -74,15 +74,16 @@ def test_the_option_sets_what_the_flag_saves():
 
 
 def test_an_agent_that_may_be_counted_gets_the_daily_limit():
-    text = """services.cowboy.agents = lib.genAttrs [ "on" "off" "plain" ] (name: {
+    text = """services.cowboy.agents = lib.genAttrs [ "on" "off" "own" "plain" ] (name: {
       isolate = name != "plain";
       runner.preset = "claude";
     });
+    services.a2a-bridge.agents.own.budget.cost = 300;
     services.a2a-bridge.agents.off.daily_cost_max = false;
     services.a2a-bridge.agents.remote.url = "https://agents.example.org/remote/";"""
     agents = hosts.one(host(text), BRIDGE)["agents"]
     limits = {name: AgentSettings(**agent).daily_cost_max for name, agent in agents.items()}
-    assert limits == {"on": 100, "off": False, "plain": None, "remote": 100}
+    assert limits == {"on": 100, "off": False, "own": None, "plain": None, "remote": 100}
 
 
 def test_it_isolates_reaches_a_sources_runner_and_yields_to_any_value():

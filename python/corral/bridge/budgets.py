@@ -157,10 +157,13 @@ class DailySpending:
         budget = self._budgets.get((Scope.AGENT, ghost))
         limit = self._budgets.daily_cost_max.get(ghost)
         billed = self._billed[ghost]
-        if budget.cost is not None or limit is None or not billed:
+        if limit is None or not billed:
             return budget
         other_cost = max(self.usage[Scope.AGENT, ghost].cost - billed, 0)
-        return replace(budget, cost=round(limit + other_cost, 6))
+        cost = round(limit + other_cost, 6)
+        if budget.cost is not None and budget.cost < cost:
+            return budget
+        return replace(budget, cost=cost)
 
     def find_exhausted(
         self, accounts: Iterable[Account], measures: Collection[str] = MEASURES

@@ -152,8 +152,8 @@ class AgentSettings(BaseModel):
     )
     daily_cost_max: float | Literal[False] | None = Field(
         default=None,
-        description="Daily limit in USD on the calls that Corral counts on an API key. A `cost` in "
-        "the agent's budget replaces it. Unset: 100 in `corral up` and on NixOS. `false`: none.",
+        description="Daily limit in USD on the calls that Corral counts on an API key. Unset: 100 "
+        "in `corral up` and on NixOS, unless the agent's budget has a `cost`. `false`: none.",
     )
     unprompted_budget: BudgetSettings | None = Field(
         default=None, description="Replaces the bridge's `unprompted_budget` for this agent."

@@ -284,7 +284,8 @@ def _read_bridge_settings(tables: Tables, default_agent: str) -> dict[str, Any]:
             settings.setdefault(key, {})[name] = _apply_defaults(defaults, table)
     for name, table in tables.get("agents", {}).items():
         given = pick(table, agents.BRIDGE_KEYS)
-        if entry := spending.add_daily_limit(given, is_isolated=table.get("isolate") is True):
+        is_isolated = table.get("isolate") is True
+        if entry := spending.add_daily_limit(given, settings, is_isolated=is_isolated):
             settings.setdefault("agents", {})[name] = entry
     return settings
 

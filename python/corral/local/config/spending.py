@@ -11,14 +11,25 @@ from corral.runner.spending import countable
 DAILY_COST_MAX: Final = 100
 
 
-def add_daily_limit(entry: Mapping[str, Any], *, is_isolated: bool) -> dict[str, Any]:
+def add_daily_limit(
+    entry: Mapping[str, Any], bridge: Mapping[str, Any], *, is_isolated: bool
+) -> dict[str, Any]:
     """Return the bridge's settings for an agent, with the default if a proxy may count its calls.
 
     The limit covers only what the agent's runner reports as counted on an API key.
     """
-    if is_isolated or "url" in entry:
+    may_be_counted = is_isolated or "url" in entry
+    if may_be_counted and _find_budget_cost(entry, bridge) is None:
         return {"daily_cost_max": DAILY_COST_MAX, **entry}
     return dict(entry)
+
+
+def _find_budget_cost(entry: Mapping[str, Any], bridge: Mapping[str, Any]) -> object:
+    """Return the `cost` of an agent's budget, or None. The bridge has not validated it yet."""
+    budget = entry.get("budget", bridge.get("agent_budget"))
+    if not isinstance(budget, Mapping) or budget.get("cost") is False:
+        return None
+    return budget.get("cost")
 
 
 def explain_limits(name: str, agent: OwnAgent, bridge: Mapping[str, Any]) -> Iterator[Finding]:
@@ -48,10 +59,12 @@ def _describe_day(name: str, bridge: Mapping[str, Any]) -> str:
     if not bridge:
         return "Only a bridge limits a day's cost, and none runs here."
     entry = bridge.get("agents", {}).get(name, {})
-    setting = "budget" if "budget" in entry else "agent_budget"
-    budget = entry.get("budget", bridge.get("agent_budget", {}))
-    if budget.get("cost", False) is not False:
-        return f"Its work is stopped at {budget['cost']} USD a day ({setting})."
+    limits = []
+    if (cost := _find_budget_cost(entry, bridge)) is not None:
+        setting = "budget" if "budget" in entry else "agent_budget"
+        limits.append(f"{cost} USD a day ({setting})")
     if limit := entry.get("daily_cost_max"):
-        return f"Its work is stopped at {limit} USD a day (daily_cost_max)."
-    return "With daily_cost_max = false, a day's cost has no limit."
+        limits.append(f"{limit} USD a day (daily_cost_max)")
+    if not limits:
+        return "With daily_cost_max = false, a day's cost has no limit."
+    return f"Its work is stopped at {' or '.join(limits)}."

@@ -120,7 +120,7 @@ async def test_the_daily_limit_covers_only_billed_calls(chat, shown):
     await chat.wait_for_post(STOPPED, "!a:example.org")
     assert await chat.ask("task 0 b", room=DIRECT) == "agent_budget_exhausted"
     await start(chat, scout={"daily_cost_max": 100}, agent_budget={"cost": 300})
-    assert await chat.ask("task 0 b", room=DIRECT) == "answered"
+    assert await chat.ask("task 0 b", room=DIRECT) == "agent_budget_exhausted"
 
 
 async def test_the_daily_limit_covers_only_todays_part_of_a_task(chat, shown):

@@ -33,7 +33,19 @@ def start(configure, tmp_path):
         ("--bridge --task-cost-max=2.5", ["cost of 2.5 USD", DAY], 100),
         ("--bridge --no-task-cost-max", ["a task has no cap", DAY], 100),
         ("--bridge --bridge-setting=agent_budget.runs=5", [DAY], 100),
-        ("--bridge --bridge-setting=agent_budget.cost=300", ["300 USD a day (agent_budget)"], 100),
+        (
+            "--bridge --bridge-setting=agent_budget.cost=300",
+            ["300 USD a day (agent_budget)."],
+            None,
+        ),
+        (
+            (
+                "--bridge --bridge-setting=agent_budget.cost=300 "
+                "--bridge-setting=agents.scout.daily_cost_max=20"
+            ),
+            ["300 USD a day (agent_budget) or 20 USD a day"],
+            20,
+        ),
         ("--bridge --bridge-setting=agents.scout.budget.cost=false", [DAY], 100),
         ("--bridge --bridge-setting=agents.scout.daily_cost_max=false", ["has no limit"], False),
     ],

@@ -56,8 +56,9 @@ def test_the_checks_yield_their_warnings_and_leave_no_trace(tmp_path, monkeypatc
     flags = f"--dir={tmp_path}/up --acp --mode=bypassPermissions --transcriber=./absent -- cat"
     configuration = options.parse(flags.split(), check_agents=False).configuration
     capsys.readouterr()
-    mode, transcriber = check.check_agents(configuration)
+    mode, transcriber, limits = check.check_agents(configuration)
     assert mode.code == "mode_unconfined"
     assert transcriber.text.startswith("transcriber: ")
+    assert "no default limit" in limits.text
     assert capsys.readouterr() == ("", "")
     assert not list(tmp_path.iterdir())
