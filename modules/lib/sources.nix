@@ -21,7 +21,8 @@ let
         key = types.string;
         value = if schema.of.type == "string" then variableValue else checkerOf schema.of;
       };
-      numberOrFalse = path: value: if value == false then value else types.number path value;
+      numberOrFalse =
+        path: value: if builtins.isBool value && !value then value else types.number path value;
       record = structOf schema.settings { };
       inherit (types) number string;
     }
