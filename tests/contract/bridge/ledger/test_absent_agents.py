@@ -147,13 +147,13 @@ async def test_the_status_calls_no_unsent_request_working(chat, call, response, 
     assert "working" not in text
 
 
-async def start_two_agents(chat):
+async def start_two_agents(chat, **settings):
     """Return four rooms that have both agents. There is one slot."""
     rooms = [f"!room{number}:example.org" for number in range(4)]
     for room in rooms:
         chat.server.create_room(room, ALICE, SCOUT, "@other:example.org")
     agents = {name: {"url": chat.url} for name in ("scout", "other")}
-    await chat.start(**FAST, concurrency=1, agents=agents)
+    await chat.start(**FAST | settings, concurrency=1, agents=agents)
     return rooms
 
 
@@ -245,7 +245,8 @@ async def test_an_answer_and_a_cancellation_need_no_slot(chat):
 
 @quick
 async def test_an_offline_agents_task_keeps_its_slot_and_holds_up_no_other_agent(chat, link):
-    rooms = await start_two_agents(chat)
+    # The backoff must outgrow an attempt, or one of scout's two jobs is always due first.
+    rooms = await start_two_agents(chat, retry_initial_s=0.02, retry_max_s=2)
     await start_task(chat)
     link.is_cut = True
     await chat.wait_for_post("may still be running there")
