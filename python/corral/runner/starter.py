@@ -45,7 +45,8 @@ from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun
 from corral.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
 from corral.runner.spending.sources import Countings
-from corral.runner.storage.directories import Channel, TurnFiles, remove_tree
+from corral.runner.storage import records
+from corral.runner.storage.directories import Channel, DamagedRecordError, TurnFiles, remove_tree
 from corral.runner.supervision import reboots
 from corral.runner.supervision.cgroup import CgroupRoot
 from corral.runner.supervision.launcher import Launcher
@@ -355,6 +356,7 @@ class Starter:
         plan = self._plans.get(request.source)
         record = self._launcher.record(request.turn, request.attempt, secrets.token_hex(16))
         desk = self._desks.get(request.source)
+        self._check_records(plan, request)
         home = self._admit_follow_up(request)
         if home is None:
             self._store.save(record)
@@ -425,6 +427,22 @@ class Starter:
         record = self._launcher.record(turn, attempt, secrets.token_hex(16))
         self._store.save(record)
         return Started(TamqRun(plan, request, on_over), record)
+
+    def _check_records(self, plan: Plan | None, request: PrepareRequest) -> None:
+        """Refuse a request whose limits cannot be read. A query or correction starts no turn."""
+        is_for_agent = isinstance(plan, ExecPlan | AcpPlan) and request.approval != STEER_ID
+        if not (self._channels and is_for_agent):
+            return
+        channel = Channel(self._channels, request.session, f"{self._agent}.{request.source}")
+        try:
+            channel.check_records(*records.LIMITS)
+            channel.find_place(request.origin.place).check_records(*records.LIMITS)
+            if not request.order.clears:
+                channel.check_records(*records.LIMITS_OF_SESSION)
+            if self._homes:
+                self._homes.check_names(channel, request)
+        except DamagedRecordError as error:
+            raise RefusedError(str(error)) from None
 
     def _admit_follow_up(self, request: PrepareRequest) -> str | None:
         """Return a follow-up's home, or None if it must not run. Any other request gets ""."""

@@ -233,7 +233,7 @@ class Conversation:
         if not (request.resumed or collects_own_reply):
             self.replies.schedules.discard()
         channel = self.workplace.channel
-        if request.resumed and channel.read_record(records.STEERING).get("turn") == request.turn:
+        if request.resumed and channel.read_record(records.STEERING) == request.turn:
             transcript.note(CORRECTION_LOST)
         self.processes.begin_request()
         self.driver.feed(events.RequestAccepted(request.sender, request.origin))
@@ -256,7 +256,7 @@ class Conversation:
     def record_steering(self) -> None:
         """Remember that the prompt gets a correction, which a repeat of its turn would lack."""
         channel = self.workplace.channel
-        channel.write_record(records.STEERING, {"turn": self.current.turn}, flush=True)
+        channel.write_record(records.STEERING, self.current.turn, flush=True)
         self.driver.feed(events.PromptSteered())
 
     async def send_answers(

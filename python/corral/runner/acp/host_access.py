@@ -102,7 +102,7 @@ class HostAccess:
         self._asked.update(new)
         if await self._ask(prompt, new, str(requests[-1].get("reason") or "")):
             names = [str(host) for host in (*granted, *new)]
-            self._channel.write_record(records.HOSTS, {"hosts": names}, flush=True)
+            self._channel.write_record(records.HOSTS, names, flush=True)
             crashpoint(crashpoints.HOSTS_GRANTED)
             self._refused = self._take_unasked()
             self._asked.difference_update(new)  # a refusal from now on is news
@@ -122,7 +122,7 @@ class HostAccess:
         return [host for host in refused if host not in self._asked]
 
     def _read_granted(self) -> list[Host]:
-        return parse_hosts(self._channel.read_record(records.HOSTS).get("hosts"))
+        return parse_hosts(self._channel.read_record(records.HOSTS))
 
     async def _ask(self, prompt: Prompt, hosts: Sequence[Host], reason: str) -> bool:
         heading = f"Allow the agent to reach {_join(hosts)}?"

@@ -216,7 +216,7 @@ class PromptSender:
         if not chat.retry:
             unfinished_tasks.erase_progress(channel)
             return request
-        may_be_quiet = progress.has_replied and bool(chat.start_by_ms)  # no person has asked
+        may_be_quiet = progress.replied and bool(chat.start_by_ms)  # no person has asked
         prompt.transcript.may_be_quiet |= may_be_quiet
         self.workplace.add_note(progress.compose_note(may_be_quiet=may_be_quiet))
         # The usual note about a retry says that the work did not finish.

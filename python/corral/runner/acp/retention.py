@@ -129,7 +129,7 @@ class Retention:
     def _drop_if_done(self, entry: _Entry, channel: Channel) -> None:
         """Unlist a conversation that has nothing left to expire. A one-off loses its records."""
         channel.remove_records(DRAFT)
-        if channel.read_record(records.UPLOADS) or channel.has_record(records.INTERRUPTED):
+        if channel.read_record(uploads.RECORD) or channel.has_record(records.INTERRUPTED):
             return
         if entry.one_off:
             if wall_ms() < entry.started_ms + RETENTION_S * 1000:  # a held turn may be resumed

@@ -91,9 +91,8 @@ class ScriptRun:
         workplace = self._workplace
         note = _WITHHELD_FOR_AGENT.format(script=workplace.script, names=", ".join(names))
         workplace.add_note(note)
-        record = {"names": names}
-        if workplace.channel.read_record(records.WITHHELD) != record:
+        if workplace.channel.read_record(records.WITHHELD) != names:
             sentence = _WITHHELD.format(names=", ".join(f"`{name}`" for name in names))
             transcript.add_endnote(sentence)
             with contextlib.suppress(OSError):
-                workplace.channel.write_record(records.WITHHELD, record, flush=False)
+                workplace.channel.write_record(records.WITHHELD, names, flush=False)

@@ -112,8 +112,9 @@ class AcpSource:
         """Whether a conversation was a single run or an issue task, or its pull request ended."""
         if channel.has_record(records.ISSUE):
             return True
-        if branch := channel.read_record(records.FOLLOW_UP).get("branch"):
-            return self.follower is None or not self.follower.is_followed(project, str(branch))
+        if follow_up := channel.find_record(records.FOLLOW_UP):
+            branch = follow_up["branch"]
+            return self.follower is None or not self.follower.is_followed(project, branch)
         has_expired = not channel.has_record(records.PROJECT)  # only a single run's records do
         return has_expired or self.retention.is_one_off(channel)
 

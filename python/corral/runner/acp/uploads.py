@@ -11,7 +11,7 @@ import secrets
 import stat
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
@@ -19,6 +19,7 @@ from corral.core.wire.attachments import Attachment
 from corral.runner import crashpoints
 from corral.runner.storage import records
 from corral.runner.storage.directories import RETENTION_S, Channel, propose_names
+from corral.runner.storage.records import Record
 
 KEPT_MAX_BYTES = 100 * 1024 * 1024
 KEPT_FILES_MAX = 256
@@ -28,6 +29,9 @@ class _Upload(NamedTuple):
     stored_ms: int
     size: int
     digest: str
+
+
+RECORD: Final = Record(records.UPLOADS, dict[str, _Upload])
 
 
 class Uploads:
@@ -117,17 +121,12 @@ class Uploads:
 
     def _read(self) -> dict[str, _Upload]:
         """Return the uploads by name, oldest first."""
-        known = {}
-        for name, fields in self._channel.read_record(records.UPLOADS).items():
-            match fields:
-                case [int(stored_ms), int(size), str(digest)]:
-                    if name.isprintable() and "/" not in name:
-                        known[name] = _Upload(stored_ms, size, digest)
-        return known
+        known = self._channel.read_record(RECORD).items()
+        return {name: upload for name, upload in known if name.isprintable() and "/" not in name}
 
     def _write(self, known: dict[str, _Upload]) -> None:
         if known:
-            self._channel.write_record(records.UPLOADS, known, flush=True)
+            self._channel.write_record(RECORD, known, flush=True)
         else:
             self._channel.remove_records(records.UPLOADS)
 

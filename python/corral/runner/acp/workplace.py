@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from corral.core.shapes import as_list
 from corral.core.text import join_paragraphs
 from corral.core.wire import push_line
 from corral.runner.acp.output.transcript import Transcript
@@ -243,7 +242,7 @@ class Workplace:
             self._load_manifest(transcript)
         description = self.channel.read_record(records.CLONE_DESCRIPTION).get(self.location.project)
         if description and self._described_in is not transcript:
-            transcript.add_endnote(str(description), is_news=False)
+            transcript.add_endnote(description, is_news=False)
             self._described_in = transcript
         if note:
             transcript.note(note)
@@ -298,7 +297,7 @@ class Workplace:
             transcript.add_endnote(news)
         branch = self._merges.read_branch()
         self.location = self.location._replace(branch=branch)
-        self._holding = self._holding._replace(branch=branch)
+        self._holding = replace(self._holding, branch=branch)
 
     def end_request(self, prompt: Prompt, *, has_reply: bool) -> None:
         if self._merges is None:
@@ -347,7 +346,7 @@ class Workplace:
         notes += [self.interruptions.take_note(), unanswered.take_note(self.channel)]
         if self._holding is not None and self._holding.news:
             notes.append(_KEPT_FOR_AGENT.format(work=self._holding.news))
-            self._holding = self._holding._replace(news="")
+            self._holding = replace(self._holding, news="")
             lineage = Lineage(self.channel, self.location.first_session)
             with contextlib.suppress(OSError):  # on a full disk, the next process is told again
                 lineage.write_holding(self.location.project, self._holding)
@@ -385,8 +384,8 @@ class Workplace:
         return network.narrow_for_token() if self.location.project in self._plan.forges else network
 
     def _describe_hosts(self, network: NetworkPlan) -> str:
-        granted = as_list(self.channel.read_record(records.HOSTS).get("hosts"))
-        hosts = list(dict.fromkeys([*self.narrow_network(network).hosts, *map(str, granted)]))
+        granted = self.channel.read_record(records.HOSTS)
+        hosts = list(dict.fromkeys([*self.narrow_network(network).hosts, *granted]))
         if not hosts:
             return "no host of your choice"
         more = " and some more" if len(hosts) > HOSTS_TOLD_MAX else ""

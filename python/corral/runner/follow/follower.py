@@ -257,7 +257,7 @@ class Follower:
         has_replied = result.outcome == RunOutcome.COMPLETED
         may_be_retried = bool(result.failure.safe_stop_ms)
         shown = {} if is_command else _read_sightings(channel).comments
-        poller = self._pollers.get(str(channel.read_record(records.PROJECT).get("name")))
+        poller = self._pollers.get(channel.read_record(records.PROJECT).get("name", ""))
         home = conversations.read_home(channel)
         if poller:
             self._look_for_reopened(channel, poller.project, shown, statuses)
@@ -277,7 +277,7 @@ class Follower:
     def record_cost(self, channel: Channel, cost: TaskCost) -> None:
         """Count a task's total for each pull request that it has pushed or follows up."""
         project = channel.read_record(records.PROJECT).get("name")
-        followed_up = channel.read_record(records.FOLLOW_UP).get("number")
+        followed_up = _read_followed_up(channel)
         home = conversations.read_home(channel)
         for record in list(self._store.records.values()):
             if (record.project, record.address.home) != (project, home):
@@ -434,13 +434,19 @@ class Follower:
 
     def _is_request_about(self, channel: Channel, record: PullRecord) -> bool:
         """Whether the conversation's last request pushed, read or follows up the pull request."""
-        if channel.read_record(records.FOLLOW_UP).get("number") == record.number:
+        if _read_followed_up(channel) == record.number:
             return True
         address = self._tracker.read_address(channel)
         if address and tracker.is_same_task(address, record.address):
             return True
         seen = _read_sightings(channel)
         return record.number in seen.comments
+
+
+def _read_followed_up(channel: Channel) -> int | None:
+    """Return the number of the pull request that the conversation follows up, if any."""
+    follow_up = channel.find_record(records.FOLLOW_UP)
+    return follow_up["number"] if follow_up else None
 
 
 def _read_sightings(channel: Channel) -> sightings.Sightings:

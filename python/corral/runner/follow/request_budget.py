@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from corral.core import codec
 from corral.core.clock import wall_ms
 from corral.core.ids import hex_id
 from corral.runner.follow.quotas import Quota, update_quotas
@@ -138,8 +139,6 @@ class RequestBudgets:
 def _read_budget(path: Path) -> Budget:
     """Return a token's stored budget. An unreadable file counts as a full allowance."""
     try:
-        stored = Budget(*json.loads(path.read_bytes()))
-        quotas = {name: Quota(*values) for name, values in stored.quotas.items()}
-        return Budget(float(stored.level), int(stored.at_ms), int(stored.paused_until_ms), quotas)
-    except AttributeError, OSError, TypeError, ValueError:
+        return codec.convert(json.loads(path.read_bytes()), Budget)
+    except OSError, ValueError:
         return Budget(BURST_MAX, 0)

@@ -8,9 +8,9 @@ further care.
 import contextlib
 import os
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint, register
@@ -21,16 +21,30 @@ from corral.runner.follow.records import Address, PullRecord, derive_key, parse_
 from corral.runner.forge.conversations import read_home
 from corral.runner.forge.records import journal
 from corral.runner.forge.records.journal import Entry, Step
+from corral.runner.handoff.switches import CHAT
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
+from corral.runner.storage.records import Record
 from corral.runner.supervision.launcher import HomeLookup
 
 TRACKED: Final = register(
     "follow.journal.read", "records have a journal's news, and it is unmarked"
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _Progress:
+    """A conversation's latest request, and how far its push log has been read."""
+
+    source: str = ""
+    address: dict[str, Any] = field(default_factory=dict)
+    offset: int = 0  # in bytes
+
+
+_PROGRESS: Final = Record(records.FORGE_REQUEST, _Progress)
 
 
 class JournalTracker:
@@ -60,10 +74,8 @@ class JournalTracker:
 
         Only requests from this tracker's source count.
         """
-        fields = channel.read_record(records.FORGE_REQUEST)
-        if fields.get("source") != self._source or not fields.get("address"):
-            return None
-        return parse_address(fields["address"])
+        progress = channel.read_record(_PROGRESS)
+        return parse_address(progress.address) if progress.source == self._source else None
 
     def begin_request(self, channel: Channel, request: PrepareRequest) -> None:
         """Note a new request, whose chat gets the news of pull requests pushed from now on.
@@ -73,7 +85,7 @@ class JournalTracker:
         """
         address = self._build_address(channel, request)
         self._read_journal(channel, self.read_address(channel))
-        self._store_progress(channel, address, _read_offset(channel))
+        self._store_progress(channel, address, channel.read_record(_PROGRESS).offset)
         if address.is_from_person:
             self._adopt_records_without_chat(address)
 
@@ -92,7 +104,7 @@ class JournalTracker:
         This is for one that was closed so long ago that it has no record.
         """
         address = self.read_address(channel)
-        project = str(channel.read_record(records.PROJECT).get("name"))
+        project = channel.read_record(records.PROJECT).get("name", "")
         if address is None or self._list_records(project, branch):
             return
         opening = _find_last(channel, Step.OPENED, branch)
@@ -124,11 +136,11 @@ class JournalTracker:
         written the entries, and what has already happened to their pull requests is not
         reported.
         """
-        start = _read_offset(channel)
+        start = channel.read_record(_PROGRESS).offset
         entries, end = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL), start)
         if not (entries or inferred):
             return
-        project = str(channel.read_record(records.PROJECT).get("name"))
+        project = channel.read_record(records.PROJECT).get("name", "")
         is_past = address is None
         address = address or self._recover_address(channel)
         if project in self._plan.forges:
@@ -229,9 +241,9 @@ class JournalTracker:
 
     def _store_progress(self, channel: Channel, address: Address, offset: int) -> None:
         """Store the conversation's latest request, and how far its journal has been read."""
-        fields = {"source": self._source, "address": address.to_json(), "offset": offset}
+        progress = _Progress(self._source, address.to_json(), offset)
         channel.create()  # and its parent
-        channel.write_record(records.FORGE_REQUEST, fields, flush=True)
+        channel.write_record(_PROGRESS, progress, flush=True)
 
     def _build_address(self, channel: Channel, request: PrepareRequest) -> Address:
         """Return the chat and sender that get the news of this request's pull requests."""
@@ -260,19 +272,19 @@ class JournalTracker:
         A conversation that can be handed off has a record of its first message, which names the
         chat. For any other, only the home is known.
         """
-        chat = channel.read_record(records.CHAT)
-        name = str(chat.get("channel", ""))
+        chat = channel.find_record(CHAT)
         address = Address(read_home(channel))
-        if chat.get("session") != session_id(self._agent, self._source, os.fsencode(name)):
+        if chat is None:
             return address
-        sender = str(chat.get("owner", ""))
-        audience = self._list_audience(channel, sender, ())
+        if chat.session != session_id(self._agent, self._source, os.fsencode(chat.channel)):
+            return address
+        audience = self._list_audience(channel, chat.owner, ())
         return replace(
             address,
-            session=chat["session"],
-            channel=name,
-            sender=sender,
-            is_from_person=bool(audience and chat.get("place")),
+            session=chat.session,
+            channel=chat.channel,
+            sender=chat.owner,
+            is_from_person=bool(audience and chat.place),
             audience=audience,
         )
 
@@ -315,9 +327,3 @@ def _find_last(channel: Channel, step: Step, branch: str, end: int = 0) -> Entry
     entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL), 0, end)
     matching = [entry for entry in entries if entry.step is step and entry.branch == branch]
     return matching[-1] if matching else None
-
-
-def _read_offset(channel: Channel) -> int:
-    """Return the byte offset up to which the conversation's journal has been read."""
-    offset = channel.read_record(records.FORGE_REQUEST).get("offset")
-    return offset if isinstance(offset, int) else 0

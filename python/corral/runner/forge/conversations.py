@@ -11,7 +11,7 @@ from corral.runner.forge.reporting.lookups import Lookups
 from corral.runner.forge.reporting.push_texts import format_branch
 from corral.runner.forge.routes import find_stem
 from corral.runner.forge.statuses.status import Status
-from corral.runner.protocol.forge_route import FollowUp, ForgeRoute, find_upstream
+from corral.runner.protocol.forge_route import ForgeRoute, find_upstream
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
@@ -85,16 +85,16 @@ def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> 
     route["home"] = str(_locate_home(agent, channel))
     route["chat_mark"] = str(channel.locate_record(records.SERVES_CHAT))
     route["sightings"] = str(channel.locate_record(records.FORGE_SIGHTINGS))
-    match channel.read_record(records.FOLLOW_UP):
-        case {"number": int(number), "branch": str(followed)}:
-            route["follow_up"] = FollowUp(number=number, branch=followed)
-    match channel.read_record(records.ISSUE):
-        case {"number": int(number), "by_label": bool(by_label)}:
-            route["issue"] = number
-            route["is_by_label"] = by_label
-            route["issue_record"] = str(channel.locate_record(records.ISSUE))
-        case _ if channel.has_record(records.ISSUE):  # damaged, so it gets the stricter rules
-            route["is_by_label"] = True
+    if follow_up := channel.find_record(records.FOLLOW_UP):
+        route["follow_up"] = follow_up
+    elif channel.has_record(records.FOLLOW_UP):  # damaged, so it gets the stricter rules
+        route["is_by_label"] = True
+    if issue := channel.find_record(records.ISSUE):
+        route["issue"] = issue["number"]
+        route["is_by_label"] = issue["by_label"]
+        route["issue_record"] = str(channel.locate_record(records.ISSUE))
+    elif channel.has_record(records.ISSUE):  # likewise
+        route["is_by_label"] = True
     return route
 
 
@@ -196,7 +196,7 @@ def read_home(channel: Channel) -> str:
 
     Without separate homes, all share one.
     """
-    return sanitise_file_name(str(channel.read_record(records.HOME).get("name", SHARED_HOME)))
+    return sanitise_file_name(channel.read_record(records.HOME) or SHARED_HOME)
 
 
 def locate_homes(agent: str, channels: Path) -> Path:

@@ -62,7 +62,7 @@ class PushReports:
 
     def has_news(self, channel: Channel) -> bool:
         """Whether the conversation has logged pushes or pull requests that no message reported."""
-        start = _find_claimed_end(_read_claims(channel))
+        start = _find_claimed_end(channel.read_record(records.FORGE_CLAIMS))
         entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL), start)
         return bool(entries)
 
@@ -150,7 +150,7 @@ class PushReports:
 
     def _find_route(self, channel: Channel) -> ForgeRoute | None:
         """Return the conversation's repository, token and branch, or None without a forge."""
-        project = str(channel.read_record(records.PROJECT).get("name"))
+        project = channel.read_record(records.PROJECT).get("name", "")
         if project not in self._plan.forges:
             return None
         branch = read_lineage(channel).read_holding(project).branch
@@ -187,7 +187,7 @@ def _append_line(result: RunResult, line: str) -> RunResult:
 
 def _claim_entries(channel: Channel, turn: str) -> list[journal.Entry]:
     """Return the logged pushes that this turn's message reports, and store that it does."""
-    claims = _read_claims(channel)
+    claims = channel.read_record(records.FORGE_CLAIMS)
     claimed = _find_claimed_end(claims)
     start, end = claims.get(turn, (claimed, claimed))
     path = channel.locate_record(records.FORGE_JOURNAL)
@@ -202,7 +202,7 @@ def _claim_entries(channel: Channel, turn: str) -> list[journal.Entry]:
 
 def _release_claim(channel: Channel, turn: str) -> bool:
     """Let the next message report this turn's pushes. Return False if one has passed them."""
-    claims = _read_claims(channel)
+    claims = channel.read_record(records.FORGE_CLAIMS)
     _, end = claims.pop(turn, (0, 0))
     if 0 < end < _find_claimed_end(claims):
         return False
@@ -213,16 +213,6 @@ def _release_claim(channel: Channel, turn: str) -> bool:
 def _find_claimed_end(claims: records.Claims) -> int:
     """Return the byte offset in the journal up to which messages have reported it."""
     return max((end for _, end in claims.values()), default=0)
-
-
-def _read_claims(channel: Channel) -> records.Claims:
-    """Return, for each recent turn, the byte range of the journal that its message reports."""
-    claims = {}
-    for turn, offsets in channel.read_record(records.FORGE_CLAIMS).items():
-        match offsets:
-            case [int(start), int(end)]:
-                claims[turn] = (start, end)
-    return claims
 
 
 def _store_claims(channel: Channel, claims: records.Claims) -> None:

@@ -94,7 +94,8 @@ class ChatCommand:
             choices[TERMINAL_FOLDER] = offer.folder
         had_session = self._channel.session_id() is not None
         work = await folder_work.build_records(self._desk, self._sender, offer, workplace)
-        bookmark = Bookmark(forked, location.project, first_session, {"choices": choices, **work})
+        initial = {"choices": choices} | {str(name): content for name, content in work.items()}
+        bookmark = Bookmark(forked, location.project, first_session, initial)
         await self._switch(bookmark)
         self._desk.remove_offer(self._sender)
         reply = (

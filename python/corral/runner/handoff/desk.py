@@ -5,7 +5,6 @@ import contextlib
 import os
 import re
 from collections.abc import AsyncIterator
-from dataclasses import asdict
 from pathlib import Path
 
 from corral.core.chat.commands import HANDOFF, TAKEBACK
@@ -100,8 +99,7 @@ class Desk:
             follower.watch_terminal(channel, lambda: session in self.locks.list_held())
 
     def read_chat(self, session: str) -> ChatRecord:
-        fields = self.source.find_channel(session).read_record(records.CHAT)
-        if chat := switches.parse_record(ChatRecord, fields):
+        if chat := self.source.find_channel(session).find_record(switches.CHAT):
             return chat
         raise UsageError("there is no such conversation")
 
@@ -209,7 +207,7 @@ class Desk:
         return line or "untitled"
 
     def read_offer(self, person: str) -> Offer | None:
-        offer = switches.parse_record(Offer, self._find_mailbox(person).read_record(records.OFFER))
+        offer = self._find_mailbox(person).find_record(switches.OFFER)
         if offer and offer.is_expired:
             self.remove_offer(person)
             return None
@@ -217,17 +215,17 @@ class Desk:
 
     def store_offer(self, person: str, offer: Offer) -> None:
         self.channels.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._find_mailbox(person).write_record(records.OFFER, asdict(offer), flush=True)
+        self._find_mailbox(person).write_record(switches.OFFER, offer, flush=True)
 
     def remove_offer(self, person: str) -> None:
         self._find_mailbox(person).remove_records(records.OFFER, records.SOLE_USER)
 
     def mark_sole_user(self, person: str, offer: Offer) -> None:
         """Store that nobody else may use the agent when this offer is made."""
-        self._find_mailbox(person).write_record(records.SOLE_USER, asdict(offer), flush=True)
+        self._find_mailbox(person).write_record(switches.SOLE_USER, offer, flush=True)
 
     def is_for_sole_user(self, person: str, offer: Offer) -> bool:
-        return self._find_mailbox(person).read_record(records.SOLE_USER) == asdict(offer)
+        return self._find_mailbox(person).find_record(switches.SOLE_USER) == offer
 
     def _find_mailbox(self, person: str) -> Channel:
         """Return the holder of a person's offer. No conversation uses this channel."""
@@ -242,7 +240,7 @@ class Desk:
         name = os.fsdecode(request.channel or b"")
         chat = ChatRecord(request.session, name, owner, origin.place, origin.group)
         self.channels.mkdir(mode=0o700, parents=True, exist_ok=True)
-        channel.write_record(records.CHAT, asdict(chat), flush=True)
+        channel.write_record(switches.CHAT, chat, flush=True)
 
     def _check_worktree(self, real: Path) -> None:
         """Refuse a worktree below the folder in which the agent would start."""

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -17,13 +16,13 @@ from corral.runner.acp.session import forks
 from corral.runner.acp.workplace import Workplace
 from corral.runner.handoff import setup_answers
 from corral.runner.handoff.desk import Desk
-from corral.runner.handoff.switches import ChatRecord, Offer, parse_record
+from corral.runner.handoff.switches import CHAT, ChatRecord, Offer
 from corral.runner.network.plan import Egress
 from corral.runner.projects.environment_script import Agent, build_wrapper
 from corral.runner.protocol.plan import TOKEN_VARIABLE, agent_environment
 from corral.runner.replies.outcome import AgentError
 from corral.runner.storage import records
-from corral.runner.storage.directories import Channel
+from corral.runner.storage.directories import Channel, DamagedRecordError
 from corral.runner.vendors.session_files import SESSION_ID
 
 OFFERED = register("handoff.offer.stored", "an offer is stored; the chat was not told")
@@ -95,8 +94,8 @@ class DeskHandlers:
             session_id = workplace.channel.session_id() or ""
             if SESSION_ID.fullmatch(session_id):
                 where = workplace.location.project or str(workplace.directory)
-                if number := workplace.channel.read_record(records.ISSUE).get("number"):
-                    where = f"{where}, issue {number}"
+                if issue := workplace.channel.find_record(records.ISSUE):
+                    where = f"{where}, issue {issue['number']}"
                 plan, _launcher = desk.launcher.enter_home(desk.plan, workplace.channel)
                 row["root"] = str(vendor.locate_sessions(plan.environment))
                 rows.append(row | {"session_id": session_id, "where": where})
@@ -111,6 +110,10 @@ class DeskHandlers:
         if not desk.locks.is_held_by(chat.session, request["inode"]):
             raise UsageError("the conversation was taken back in its chat")
         workplace = desk.locate_chat(chat)
+        try:
+            workplace.channel.check_records(*records.LIMITS, *records.LIMITS_OF_SESSION)
+        except DamagedRecordError as error:
+            raise UsageError(f"the conversation cannot be resumed: {error}") from None
         warm = desk.source.find_conversation(chat.session)
         if chat.session in desk.switching or (warm and warm.has_turn):
             return {"waits_for": "answer" if warm and warm.question else "turn"}
@@ -204,12 +207,12 @@ class DeskHandlers:
         """Return the newest conversation of each place, the most recently used first."""
         newest: dict[str, tuple[int, ChatRecord]] = {}  # by place, with the time of its last use
         for path in sorted(self._desk.channels.glob(f"*.{records.CHAT}"), key=_read_change_ns):
-            with contextlib.suppress(OSError, ValueError):
-                if chat := parse_record(ChatRecord, json.loads(path.read_bytes())):
-                    used_ns = _read_change_ns(path.with_suffix(".usage")) or _read_change_ns(path)
-                    is_task = Channel.of_record(path).has_record(records.ISSUE)
-                    place = "" if is_task else chat.place  # a task replaces no other conversation
-                    newest[place or chat.session] = (used_ns, chat)
+            channel = Channel.of_record(path)
+            if chat := channel.find_record(CHAT):
+                used_ns = _read_change_ns(path.with_suffix(".usage")) or _read_change_ns(path)
+                is_task = channel.has_record(records.ISSUE)
+                place = "" if is_task else chat.place  # a task replaces no other conversation
+                newest[place or chat.session] = (used_ns, chat)
         ranked = sorted(newest.values(), key=lambda pair: pair[0], reverse=True)
         return [chat for _, chat in ranked[:CHATS_MAX]]
 

@@ -1,10 +1,10 @@
 """A hand-off's records: a chat's owner, an offer, and the conversations that a chat has left."""
 
-import contextlib
 import os
-from dataclasses import asdict, dataclass, field
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final
 
+from corral.core import codec
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint, register
 from corral.core.shapes import as_list, as_object
@@ -13,6 +13,7 @@ from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.choices import escape, format_name
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
+from corral.runner.storage.records import Record
 
 SWITCH_STORED = register("handoff.switch.stored", "a switch is decided; nothing else has changed")
 SWITCH_CLEARED = register("handoff.switch.cleared", "a switch has removed the old session's id")
@@ -20,7 +21,7 @@ SWITCH_CLEARED = register("handoff.switch.cleared", "a switch has removed the ol
 OFFER_LIFETIME_H: Final = 24
 EARLIER_MAX: Final = 20
 TITLE: Final = "title"  # in the `choices` of a session that was handed off
-_KEPT_RECORDS: Final = (records.CHOICES, records.USAGE, records.FILES, records.START)
+_KEPT: Final[list[Record[Any]]] = [records.CHOICES, records.USAGE, records.FILES, records.START]
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,18 +90,29 @@ class Bookmark:
         return f"{name} (project {escape(self.project)})" if self.project else name
 
 
-def parse_record[Record](kind: type[Record], fields: object) -> Record | None:
-    """Return None for a missing or damaged record."""
-    with contextlib.suppress(TypeError):
-        return kind(**as_object(fields))
-    return None
+def _drop_damaged(stored: object) -> list[object]:
+    """Keep the readable bookmarks, so that a damaged one costs no other session."""
+    return [one for one in as_list(stored) if codec.convert_or_none(one, Bookmark)]
+
+
+@dataclass(frozen=True, slots=True)
+class _Switches:
+    """The sessions that a channel has left, and the one to which it is switching, if any."""
+
+    target: Bookmark | None = None
+    earlier: Annotated[list[Bookmark], _drop_damaged] = field(default_factory=list)
+
+
+CHAT: Final = Record(records.CHAT, ChatRecord)
+OFFER: Final = Record(records.OFFER, Offer)
+SOLE_USER: Final = Record(records.SOLE_USER, Offer)
+_SWITCHES: Final = Record(records.HANDOFF, _Switches)
+_FINISHED: Final = Record(records.HANDOFF, list[Bookmark], "earlier")  # the same without a target
 
 
 def list_earlier(channel: Channel) -> list[Bookmark]:
     """Return the sessions that the channel has left, the latest first."""
-    stored = as_list(channel.read_record(records.HANDOFF).get("earlier"))
-    bookmarks = (parse_record(Bookmark, fields) for fields in stored)
-    return [bookmark for bookmark in bookmarks if bookmark]
+    return channel.read_record(_SWITCHES).earlier
 
 
 def commit_switch(channel: Channel, current: Location, target: Bookmark) -> None:
@@ -109,22 +121,18 @@ def commit_switch(channel: Channel, current: Location, target: Bookmark) -> None
         bookmark for bookmark in list_earlier(channel) if bookmark.session_id != target.session_id
     ]
     if session_id := channel.session_id():
-        kept: dict[str, Any] = {name: channel.read_record(name) for name in _KEPT_RECORDS}
+        kept: dict[str, Any] = {str(name): channel.read_record(name) for name in _KEPT}
         if project := channel.read_record(records.PROJECT):
-            kept[records.PROJECT] = project
+            kept[str(records.PROJECT)] = project
         earlier.insert(0, Bookmark(session_id, current.project, current.first_session, kept))
-    record = {
-        "target": asdict(target),
-        "earlier": [asdict(bookmark) for bookmark in earlier[:EARLIER_MAX]],
-    }
-    channel.write_record(records.HANDOFF, record, flush=True)
+    channel.write_record(_SWITCHES, _Switches(target, earlier[:EARLIER_MAX]), flush=True)
     crashpoint(SWITCH_STORED)
 
 
 def finish_switch(channel: Channel, projects: Projects) -> None:
     """Apply a committed switch, if there is one. It is idempotent. Raises `OSError`."""
-    record = channel.read_record(records.HANDOFF)
-    target = parse_record(Bookmark, record.pop("target", None))
+    switches = channel.read_record(_SWITCHES)
+    target = switches.target
     if target is None:
         return
     channel.clear_session()
@@ -132,7 +140,7 @@ def finish_switch(channel: Channel, projects: Projects) -> None:
     project = target.records.pop(records.PROJECT, {"name": target.project})
     projects.store_record(channel, target.first_session, project)
     for name, fields in target.records.items():
-        channel.write_record(records.Record(name), fields, flush=True)
+        channel.write_record(Record(name, dict[str, Any]), fields, flush=True)
     channel.commit_session_id(target.session_id)
     # The record no longer has a target, which marks the switch as finished.
-    channel.write_record(records.HANDOFF, record, flush=True)
+    channel.write_record(_FINISHED, switches.earlier, flush=True)

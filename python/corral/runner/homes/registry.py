@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from corral.core.crashpoints import crashpoint, register
-from corral.core.shapes import as_list, as_object
 from corral.runner.homes import choice
 from corral.runner.homes.choice import OWNER
 from corral.runner.homes.sessions import carry_session
@@ -26,8 +25,10 @@ from corral.runner.sandbox.confinement import HomesPlan, Sandbox
 from corral.runner.storage import records
 from corral.runner.storage.directories import (
     Channel,
+    DamagedRecordError,
     make_private,
 )
+from corral.runner.storage.records import Record
 from corral.runner.supervision.launcher import Launcher
 
 CARRIED = register("homes.session.carried", "a new home has the session; the choice is not stored")
@@ -56,10 +57,19 @@ class Homes:
         self._projects = projects
         self._post_key = late.read_post_key(plan.post_key) if plan.post_key else ""
 
-    def read_name(self, channel: Channel, record: str = records.HOME) -> str:
+    def read_name(self, channel: Channel, record: Record[str] = records.HOME) -> str:
         """Return nothing for a conversation that has had no request since there are homes."""
-        name = str(channel.read_record(record).get("name"))
-        return name if choice.NAME.fullmatch(name) else ""
+        name = channel.read_record(record)
+        if choice.NAME.fullmatch(name):
+            return name
+        return records.NO_HOME if channel.has_record(record) else ""
+
+    def check_names(self, channel: Channel, request: PrepareRequest) -> None:
+        """Raise `DamagedRecordError` if a record that decides the request's home names none."""
+        first = self._find_first(channel, request)
+        for holder, record in ((channel, records.HOME), (first, records.GROUP_HOME)):
+            if self.read_name(holder, record) == records.NO_HOME:
+                raise DamagedRecordError(holder.locate_record(record))
 
     def is_personal(self, channel: Channel) -> bool:
         return choice.is_personal(self.read_name(channel))
@@ -96,8 +106,8 @@ class Homes:
         self._carry_sessions(channel, stored, name, plan)
         if name.startswith(choice.ROOM) and not request.origin.one_off:
             first = self._find_first(channel, request)
-            first.write_record(records.GROUP_HOME, {"name": name}, flush=True)
-        channel.write_record(records.HOME, {"name": name}, flush=True)
+            first.write_record(records.GROUP_HOME, name, flush=True)
+        channel.write_record(records.HOME, name, flush=True)
 
     def check_login(self, name: str, plan: ExecPlan | AcpPlan) -> str:
         """Return a refusal if the agent depends on a login that this home lacks."""
@@ -155,8 +165,8 @@ class Homes:
         current = channel.session_id()
         sessions = [current] if current else []
         if choice.is_personal(name):  # those to which `!handoff back` returns
-            bookmarks = as_list(channel.read_record(records.HANDOFF).get("earlier"))
-            sessions += [str(as_object(bookmark).get("session_id")) for bookmark in bookmarks]
+            earlier = channel.read_record(Record(records.HANDOFF, list[dict[str, Any]], "earlier"))
+            sessions += [str(bookmark.get("session_id")) for bookmark in earlier]
         origins = [self._locate_home(stored)] if stored else self.plan.earlier
         sandbox = self._sandbox
         if name != OWNER:

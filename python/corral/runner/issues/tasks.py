@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from corral.core import logs
-from corral.core.shapes import as_list
 from corral.core.text import join_paragraphs
 from corral.core.wire.issues import Assignment, Entry, IssueState, Obstacle, Report, Result
 from corral.core.wire.run_facts import RunFacts
@@ -87,9 +86,9 @@ class IssueTasks:
 
         `first` is the first conversation of the chat's lineage. Raises `OSError`.
         """
-        name = first.read_record(records.GROUP_HOME).get("name")
-        if name and name != place.read_record(records.GROUP_HOME).get("name"):
-            place.write_record(records.GROUP_HOME, {"name": str(name)}, flush=True)
+        name = first.read_record(records.GROUP_HOME)
+        if name and name != place.read_record(records.GROUP_HOME):
+            place.write_record(records.GROUP_HOME, name, flush=True)
 
     def prepare_conversation(
         self, channel: Channel, place: Channel, assignment: Assignment
@@ -99,23 +98,22 @@ class IssueTasks:
         No later message can lift the limits. Only a new `!issue` moves the hand-over.
         """
         if channel.has_record(records.ISSUE):
-            record = channel.read_record(records.ISSUE)
-            updated = hand_overs.update_record(record, assignment)
-            if record and updated != record:  # a damaged one stays so
-                channel.write_record(records.ISSUE, updated, flush=True)
+            if record := channel.find_record(records.ISSUE):  # a damaged one stays so
+                updated = hand_overs.update_record(record, assignment)
+                if updated != record:
+                    channel.write_record(records.ISSUE, updated, flush=True)
             return
         channel.create()  # and its parent
         index = self._open_index(assignment.repository, assignment.number)
-        sessions = list(dict.fromkeys([*_list_sessions(index), channel.session]))
-        index.write_record(
-            records.ISSUE_SESSIONS, {"sessions": sessions[-SESSIONS_MAX:]}, flush=True
-        )
-        if home := place.read_record(records.GROUP_HOME).get("name"):
-            channel.write_record(records.GROUP_HOME, {"name": str(home)}, flush=True)
+        earlier = index.read_record(records.ISSUE_SESSIONS)
+        sessions = list(dict.fromkeys([*earlier, channel.session]))
+        index.write_record(records.ISSUE_SESSIONS, sessions[-SESSIONS_MAX:], flush=True)
+        if home := place.read_record(records.GROUP_HOME):
+            channel.write_record(records.GROUP_HOME, home, flush=True)
         if not channel.has_record(records.PROJECT):
             project: records.Project = {"name": assignment.project, "shared": ""}
             channel.write_record(records.PROJECT, project, flush=True)
-        fields = {"number": assignment.number, "by_label": assignment.by_label}
+        fields = records.Issue(number=assignment.number, by_label=assignment.by_label)
         channel.write_record(
             records.ISSUE, hand_overs.update_record(fields, assignment), flush=True
         )
@@ -144,7 +142,7 @@ class IssueTasks:
         return Start(os.fsencode(join_paragraphs(instructions, text)))
 
     async def _find_obstacle(self, channel: Channel, assignment: Assignment) -> Obstacle | None:
-        project = str(channel.read_record(records.PROJECT).get("name"))
+        project = channel.read_record(records.PROJECT).get("name", "")
         route = self._plan.forges.get(project)
         if route is None or identify_repository(route) != assignment.repository:
             return Obstacle.NO_PROJECT
@@ -162,7 +160,7 @@ class IssueTasks:
     def _map_branches(self, repository: str, number: int) -> dict[str, str]:
         """Return the home of each branch on which one of an issue's tasks has a pull request."""
         homes: dict[str, str] = {}
-        for session in _list_sessions(self._open_index(repository, number)):
+        for session in self._open_index(repository, number).read_record(records.ISSUE_SESSIONS):
             channel = Channel(self._channels, session)
             homes |= dict.fromkeys(_list_branches(channel), read_home(channel))
         return homes
@@ -202,10 +200,6 @@ def _describe_issue(number: int, facts: IssueFacts, own_branches: Sequence[str])
         is_other_home=bool(facts.open_pulls) and not own,
         changed_s=facts.changed_s,
     )
-
-
-def _list_sessions(index: Channel) -> list[str]:
-    return list(map(str, as_list(index.read_record(records.ISSUE_SESSIONS).get("sessions"))))
 
 
 def _list_branches(channel: Channel) -> list[str]:

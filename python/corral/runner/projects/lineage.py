@@ -4,15 +4,17 @@ Its clones are named after its first conversation, so a hand-over changes no pat
 linked worktrees store absolute paths. One conversation at a time holds each clone.
 """
 
-from typing import Any, NamedTuple
+from dataclasses import dataclass
 
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
+from corral.runner.storage.records import Record
 
 
-class Holding(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Holding:
     """`news` is the work that the holder inherited, until its agent has been told."""
 
     holder: str
@@ -44,32 +46,30 @@ class Lineage:
     def join(self, project_record: records.Project) -> None:
         """Store that the conversation belongs to the lineage, and where it works now."""
         if self._first_session:
-            self._channel.write_record(
-                records.LINEAGE, {"session": self._first_session}, flush=True
-            )
+            self._channel.write_record(records.LINEAGE, self._first_session, flush=True)
             self._first.write_record(records.LATEST_PROJECT, project_record, flush=True)
 
-    def read_latest_project(self) -> dict[str, Any]:
+    def read_latest_project(self) -> records.Project:
         return self._first.read_record(records.LATEST_PROJECT) or self._first.read_record(
             records.PROJECT
         )
 
     def read_holding(self, project: str) -> Holding:
         """Without a record, the first conversation holds the clone."""
-        match self._first.read_record(records.name_holding(project)):
-            case {"holder": str(holder), "branch": str(branch), "news": str(news)}:
-                return Holding(holder, branch, news)
-        return Holding(self.id, name_branch(self._first))
+        stored = self._first.find_record(Record(records.name_holding(project), Holding))
+        return stored or Holding(self.id, name_branch(self._first))
 
     def write_holding(self, project: str, holding: Holding) -> None:
         self._channel.create()  # and its parent
-        self._first.write_record(records.name_holding(project), holding._asdict(), flush=True)
+        self._first.write_record(
+            Record(records.name_holding(project), Holding), holding, flush=True
+        )
 
-    def read_merge(self, project: str) -> dict[str, Any]:
-        return self._first.read_record(records.name_merge(project))
+    def read_merge[State](self, project: str, kind: type[State]) -> State:
+        return self._first.read_record(Record(records.name_merge(project), kind))
 
-    def write_merge(self, project: str, record: dict[str, Any]) -> None:
-        self._first.write_record(records.name_merge(project), record, flush=True)
+    def write_merge(self, project: str, state: object) -> None:
+        self._first.write_record(Record(records.name_merge(project), object), state, flush=True)
 
     def remove_merge(self, project: str) -> None:
         self._first.remove_records(records.name_merge(project))
@@ -85,4 +85,4 @@ def name_branch(channel: Channel) -> str:
 
 
 def _read_first(channel: Channel) -> str:
-    return str(channel.read_record(records.LINEAGE).get("session", ""))
+    return channel.read_record(records.LINEAGE)

@@ -169,7 +169,7 @@ class Projects:
         is_new = not os.path.lexists(location.directory)  # noqa: ASYNC240  no threads
         description = await self._checkouts.provide(request, entry)
         if entry != location.directory and not _has_short_clone(channel, location.project):
-            channel.write_record(records.SHORT_CLONE, {"name": location.project}, flush=True)
+            channel.write_record(records.SHORT_CLONE, location.project, flush=True)
         if is_new:
             channel.create()
             channel.write_record(
@@ -277,7 +277,7 @@ class Projects:
         if name := _read_name(channel.find_place(request.origin.place)):
             return name
         # The default has changed since, or a room upgrade has changed the place.
-        name = str(lineage.read_latest_project().get("name", ""))
+        name = lineage.read_latest_project().get("name", "")
         if name in self._plan.projects:
             checkout = self._checkouts.locate(name, lineage.id)
             if os.path.lexists(checkout):
@@ -290,7 +290,7 @@ class Projects:
         record = channel.read_record(records.PROJECT) or lineage.read_latest_project()
         if record.get("name") == location.project:
             if "shared" in record:
-                return str(record["shared"])
+                return record["shared"]
             if channel.read_record(records.START):  # up to 0.7, the only sign of a shared directory
                 return None
         return "" if self._has_clone(channel, location) else None
@@ -313,11 +313,11 @@ class Projects:
 
 
 def _has_short_clone(channel: Channel, project: str) -> bool:
-    return channel.read_record(records.SHORT_CLONE).get("name") == project
+    return channel.read_record(records.SHORT_CLONE) == project
 
 
 def _read_name(channel: Channel) -> str:
     """A damaged record names a project that does not exist, and so leads to no other directory."""
     if not channel.has_record(records.PROJECT):
         return ""
-    return str(channel.read_record(records.PROJECT).get("name", "(unknown)"))
+    return channel.read_record(records.PROJECT).get("name", "(unknown)")

@@ -10,10 +10,13 @@ from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
+from corral.core import codec
+from corral.core.shapes import as_object
 from corral.core.text import sanitise_file_name
 from corral.core.wire.attachments import COUNT_MAX, Attachment, AttachmentError
 from corral.runner.protocol.plan import session_uuid
 from corral.runner.storage import records
+from corral.runner.storage.records import Record
 from corral.runner.voice.audio import is_audio
 
 NAME_MAX_BYTES = 200
@@ -24,6 +27,13 @@ _SUFFIXES = {"data": ".json", "url": ".url"}
 
 class OutputTooLargeError(AttachmentError):
     """The files that a run returned exceed `attachments_max_bytes`."""
+
+
+class DamagedRecordError(Exception):
+    """A record that limits a conversation cannot be read. The message is for the sender."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(f"its record {path.name} is damaged; the operator can restore that file")
 
 
 class Channel:
@@ -93,18 +103,36 @@ class Channel:
     def has_record(self, name: str) -> bool:
         return os.path.lexists(self.locate_record(name))
 
-    def read_record(self, name: str) -> dict[str, Any]:
-        """Return a record, such as `choices` or `usage`. A missing or damaged record is empty."""
+    def find_record[Content](self, record: Record[Content]) -> Content | None:
+        """Return a record's content, or None if it is missing or damaged. Never raises."""
         try:
-            record = json.loads(self.locate_record(name).read_bytes())
-        except OSError, ValueError, RecursionError:
-            return {}
-        return record if isinstance(record, dict) else {}
+            return self._parse_record(record)
+        except OSError, codec.CodecError:
+            return record.if_damaged if self.has_record(record) else None
 
-    def write_record[Fields](
-        self, name: records.Record[Fields], record: Fields, *, flush: bool
+    def read_record[Content](self, record: Record[Content]) -> Content:
+        """Like `find_record`, but return the type's empty value in the place of None."""
+        return self.find_record(record) or record.kind()
+
+    def check_records(self, *limits: Record[Any]) -> None:
+        """Raise `DamagedRecordError` if one of these records exists, and is not of its type."""
+        for record in filter(self.has_record, limits):
+            try:
+                self._parse_record(record)
+            except codec.CodecError, FileNotFoundError, IsADirectoryError:
+                raise DamagedRecordError(self.locate_record(record)) from None
+
+    def write_record[Content](
+        self, record: Record[Content], content: Content, *, flush: bool
     ) -> None:
-        _replace(self.locate_record(name), json.dumps(record).encode(), flush=flush)
+        stored = codec.to_json({record.key: content} if record.key else content)
+        _replace(self.locate_record(record), json.dumps(stored).encode(), flush=flush)
+
+    def _parse_record[Content](self, record: Record[Content]) -> Content:
+        stored = codec.parse(self.locate_record(record).read_bytes())
+        if record.key:
+            stored = as_object(stored).get(record.key)
+        return codec.convert(stored, record.kind)
 
 
 class TurnFiles:

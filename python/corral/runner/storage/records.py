@@ -1,19 +1,36 @@
 """The name, type and lifetime of each record that a conversation has on disk.
 
-A record is the file `<uuid>.<name>`, and a JSON object unless its type is `str`. The type says what
-is written. Readers check each value, because an agent without a sandbox can change the files.
+A record is the file `<uuid>.<name>`. One that is declared as a plain name has a format of its own,
+or a type that its module declares. The others are JSON objects, whose types are checked on reading
+because an agent without a sandbox can change the files.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, Self, TypedDict
 
 from corral.runner.protocol.forge_route import FollowUp
 
+NO_HOME: Final = "conversation-0"  # the name of a home that never exists
 
-class Record[Fields](str):
-    """The name of a record whose content has the type `Fields`."""
 
-    __slots__ = ()
+class Record[Content](str):
+    """The name of a JSON record, with the type of its content.
+
+    With a `key`, the content is that one field of the object. `if_damaged` stands in for content
+    that cannot be read, where the absence of content would grant more.
+    """
+
+    kind: type[Content]
+    key: str
+    if_damaged: Content | None
+
+    def __new__(
+        cls, name: str, kind: type[Content], key: str = "", if_damaged: Content | None = None
+    ) -> Self:
+        record = super().__new__(cls, name)
+        record.kind = kind
+        record.key = key
+        record.if_damaged = if_damaged
+        return record
 
 
 class Files(TypedDict, total=False):
@@ -41,30 +58,44 @@ class Work(TypedDict, total=False):
     timers: bool
 
 
-Name = dict[str, str]  # `name`
-SessionId = Mapping[str, str | None]  # `session`
-Project = dict[str, str]  # `name` and `shared`
-Claims = dict[str, tuple[int, int]]  # offsets in the journal, by turn
+class Project(TypedDict, total=False):
+    """The project in which a conversation works; see `projects.projects.Location`."""
 
-SESSION: Final = Record[str]("session")
-CHOICES: Final = Record[dict[str, str]]("choices")  # the model, mode and so on, by category
-USAGE: Final = Record[dict[str, float | str | dict[str, float]]]("usage")  # tokens and costs
-FILES: Final = Record[Files]("files")
-START: Final = Record[Start]("start")
-WORK: Final = Record[Work]("work")
-WORK_NOTES: Final = Record[dict[str, list[str]]]("work-notes")  # `notes` for the next prompt
-UNANSWERED: Final = Record[dict[str, str]]("unanswered")  # `reason`
-INTERRUPTED: Final = Record[Mapping[str, Sequence[tuple[int, str]]]]("interrupted")  # `lists`
-UNFINISHED: Final = Record[dict[str, str]]("unfinished")  # `task`: that of the latest prompt
-OWN_PROGRESS: Final = Record[Mapping[str, object]]("own-progress")  # `calls` and `replied`
-RETRY_NOTES: Final = Record[dict[str, list[str]]]("retry-notes")  # `notes` or `unseen`
-API_ERRORS: Final = Record[str]("retry-after")  # see `network.api_errors`
-REFUSAL: Final = Record[dict[str, str]]("refusal")  # `session` and `error`
-HOSTS: Final = Record[dict[str, list[str]]]("hosts")  # `hosts` that a person has granted
-REFUSED_HOSTS: Final = Record[str]("refused-hosts")  # see `network.refusals`
-MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until a prompt is sent there
-WITHHELD: Final = Record[dict[str, list[str]]]("withheld")  # `names` that a script cannot change
-WARNINGS: Final = Record[dict[str, list[str]]]("warnings")  # `digests` of those already shown
+    name: str
+    shared: str
+
+
+class Issue(TypedDict):
+    """The issue whose task a conversation serves."""
+
+    number: int
+    by_label: bool
+    task: NotRequired[str]  # the one that has started it
+    handed_over_s: NotRequired[int | float]  # this and `digest`: see `hand_overs`
+    digest: NotRequired[str]
+
+
+Claims = dict[str, tuple[int, int]]  # offsets in the push log, by turn
+
+SESSION: Final = "session"
+CHOICES: Final = Record("choices", dict[str, str])  # the model, mode and so on, by category
+USAGE: Final = Record("usage", dict[str, Any])  # tokens and costs
+FILES: Final = Record("files", Files)
+START: Final = Record("start", Start)
+WORK: Final = Record("work", Work)
+WORK_NOTES: Final = Record("work-notes", list[str], "notes")  # for the next prompt
+UNANSWERED: Final = Record("unanswered", str, "reason")
+INTERRUPTED: Final = Record("interrupted", list[tuple[int, str]], "lists")
+UNFINISHED: Final = Record("unfinished", str, "task")  # that of the latest prompt
+OWN_PROGRESS: Final = "own-progress"  # an `unfinished_tasks.Progress`
+RETRY_NOTES: Final = Record("retry-notes", dict[str, list[str]])  # `notes` or `unseen`
+API_ERRORS: Final = "retry-after"  # see `network.api_errors`
+REFUSAL: Final = Record("refusal", dict[str, str])  # `session` and `error`
+HOSTS: Final = Record("hosts", list[str], "hosts")  # those that a person has granted
+REFUSED_HOSTS: Final = "refused-hosts"  # see `network.refusals`
+MOVED: Final = Record("moved", dict[str, None])  # to another home, until a prompt is sent there
+WITHHELD: Final = Record("withheld", list[str], "names")  # variables that a script cannot change
+WARNINGS: Final = Record("warnings", list[str], "digests")  # of those already shown
 # These end with the session, whose id goes first.
 OF_SESSION: Final = (
     *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED, UNFINISHED),
@@ -72,26 +103,25 @@ OF_SESSION: Final = (
     *(OWN_PROGRESS, WARNINGS),
 )
 
-PROJECT: Final = Record[Project]("project")
-LINEAGE: Final = Record[SessionId]("lineage")  # the first conversation that this one replaces
-CLONE_DESCRIPTION: Final = Record[dict[str, str]]("clone-description")  # until a reply has it
-SHORT_CLONE: Final = Record[Name]("short-clone")  # the project, if its clone has a short path
-LOCKS: Final = Record[dict[str, str]]("locks")  # a mode, by the person who has locked it
-UPLOADS: Final = Record[Mapping[str, tuple[int, int, str]]]("uploads")  # time, size and digest
-SCHEDULES: Final = Record[str]("schedules")  # the tool's requests, as JSON lines
-SCHEDULE_CONTEXT: Final = Record[str]("schedule-context")  # see `core.wire.schedule_requests`
-CHAT: Final = Record[dict[str, str | bool]]("chat")  # a `handoff.switches.ChatRecord`
-HANDOFF: Final = Record[dict[str, Any]]("handoff")  # bookmarks: a `target`, and `earlier` ones
-LENT: Final = Record[SessionId]("lent")  # to a terminal
-HOME: Final = Record[Name]("home")
-FORGE_JOURNAL: Final = Record[str]("forge-journal")  # see `forge.records.journal`
-FORGE_CLAIMS: Final = Record[Claims]("forge-claims")  # see `forge.push_reports`
-SERVES_CHAT: Final = Record[dict[str, None]]("serves-chat")  # see `forge.records.home_branches`
-FORGE_REQUEST: Final = Record[Mapping[str, object]]("forge-request")  # see `follow.tracker`
-FORGE_SIGHTINGS: Final = Record[str]("forge-sightings")  # see `forge.records.sightings`
-FOLLOW_UP: Final = Record[FollowUp]("follow-up")
-# `number`, `by_label`, the start's `task`, and the fields of `forge.records.hand_overs`.
-ISSUE: Final = Record[Mapping[str, object]]("issue")
+PROJECT: Final = Record("project", Project)
+LINEAGE: Final = Record("lineage", str, "session")  # the first one that this replaces
+CLONE_DESCRIPTION: Final = Record("clone-description", dict[str, str])  # until a reply has it
+SHORT_CLONE: Final = Record("short-clone", str, "name")  # a project whose clone has a short path
+LOCKS: Final = Record("locks", dict[str, str])  # a mode, by the person who has locked it
+UPLOADS: Final = "uploads"  # see `acp.uploads`
+SCHEDULES: Final = "schedules"  # the tool's requests, as JSON lines
+SCHEDULE_CONTEXT: Final = "schedule-context"  # see `core.wire.schedule_requests`
+CHAT: Final = "chat"  # a `handoff.switches.ChatRecord`
+HANDOFF: Final = "handoff"  # see `handoff.switches`
+LENT: Final = Record("lent", str, "session")  # to a terminal
+HOME: Final = Record("home", str, "name", if_damaged=NO_HOME)
+FORGE_JOURNAL: Final = "forge-journal"  # see `forge.records.journal`
+FORGE_CLAIMS: Final = Record("forge-claims", Claims)  # see `forge.push_reports`
+SERVES_CHAT: Final = Record("serves-chat", dict[str, None])  # see `forge.records.home_branches`
+FORGE_REQUEST: Final = "forge-request"  # see `follow.tracker`
+FORGE_SIGHTINGS: Final = "forge-sightings"  # see `forge.records.sightings`
+FOLLOW_UP: Final = Record("follow-up", FollowUp)
+ISSUE: Final = Record("issue", Issue)
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
@@ -99,20 +129,25 @@ OF_CONVERSATION: Final = (
     *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP, ISSUE),
 )
 
-STEERING: Final = Record[dict[str, str]]("steering")  # `turn`: the last one with a correction
-OFFER: Final = Record[dict[str, str | int]]("offer")  # a person's `handoff.switches.Offer`
-SOLE_USER: Final = Record[dict[str, str | int]]("sole-user")  # a copy of that offer
-ISSUE_SESSIONS: Final = Record[dict[str, list[str]]]("issue-sessions")  # see `issues.tasks`
+STEERING: Final = Record("steering", str, "turn")  # the last one with a correction
+OFFER: Final = "offer"  # a person's `handoff.switches.Offer`
+SOLE_USER: Final = "sole-user"  # a copy of that offer
+ISSUE_SESSIONS: Final = Record("issue-sessions", list[str], "sessions")  # see `issues.tasks`
 # A lineage's first conversation has the rest.
-GROUP_HOME: Final = Record[Name]("group-home")
-LATEST_PROJECT: Final = Record[Project]("latest")
+GROUP_HOME: Final = Record("group-home", str, "name")
+LATEST_PROJECT: Final = Record("latest", Project)
+
+# These limit what a request may do, so it is refused while one of them is damaged. `CHOICES` marks
+# a terminal's mode as untrusted, and `WORK` turns timers off.
+LIMITS_OF_SESSION: Final[tuple[Record[Any], ...]] = (CHOICES, WORK)
+LIMITS: Final[tuple[Record[Any], ...]] = (HOME, GROUP_HOME, ISSUE, FOLLOW_UP, LOCKS)
 
 
-def name_holding(project: str) -> Record[dict[str, str]]:
+def name_holding(project: str) -> str:
     """Return the record of a clone's `projects.lineage.Holding`."""
-    return Record(f"holding-{project}")
+    return f"holding-{project}"
 
 
-def name_merge(project: str) -> Record[dict[str, Any]]:
+def name_merge(project: str) -> str:
     """Return the record of what became of a clone's pushed branch; see `projects.merges.watch`."""
-    return Record(f"merge-{project}")
+    return f"merge-{project}"

@@ -6,7 +6,6 @@ and any next reply does.
 
 import contextlib
 
-from corral.core.shapes import as_list
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
@@ -24,10 +23,10 @@ def store_unseen(channel: Channel, transcript: Transcript) -> None:
 
 def read_notes(channel: Channel, *, is_retry: bool) -> list[str]:
     record = channel.read_record(records.RETRY_NOTES)
-    notes = as_list(record.get("unseen"))
+    notes = record.get("unseen", [])
     if is_retry:
-        notes += as_list(record.get("notes"))
-    return list(map(str, notes))
+        notes += record.get("notes", [])
+    return notes
 
 
 class ShownNotes:

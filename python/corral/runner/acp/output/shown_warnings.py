@@ -7,7 +7,6 @@ import contextlib
 import hashlib
 from typing import Final
 
-from corral.core.shapes import as_list
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
@@ -16,11 +15,10 @@ REMEMBERED_MAX: Final = 64
 
 def mark_shown(channel: Channel, warning: str) -> bool:
     """Record that a reply shows the warning, and return whether it is the first to do so."""
-    digests = as_list(channel.read_record(records.WARNINGS).get("digests"))
+    digests = channel.read_record(records.WARNINGS)
     digest = hashlib.sha256(warning.encode(errors="replace")).hexdigest()[:16]
     if digest in digests:
         return False
     with contextlib.suppress(OSError):  # on a full disk, the warning is repeated
-        record = {"digests": [*digests, digest][-REMEMBERED_MAX:]}
-        channel.write_record(records.WARNINGS, record, flush=False)
+        channel.write_record(records.WARNINGS, [*digests, digest][-REMEMBERED_MAX:], flush=False)
     return True

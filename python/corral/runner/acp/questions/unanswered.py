@@ -78,7 +78,7 @@ class Unanswered:
             record.reason = reason
             with contextlib.suppress(OSError):
                 channel = Channel(self._channels, record.session)
-                channel.write_record(records.UNANSWERED, {"reason": reason}, flush=True)
+                channel.write_record(records.UNANSWERED, reason, flush=True)
             self._store(record)
         self._report(record, Backoff(REPEAT_INITIAL_S, REPEAT_MAX_S))
 
@@ -126,9 +126,9 @@ class Unanswered:
 
 def take_note(channel: Channel) -> str:
     """Return the note for this prompt, if any. Agents tell their model that the user refused."""
-    reason = channel.read_record(records.UNANSWERED).get("reason")
+    reason = channel.read_record(records.UNANSWERED)
     if not reason:
         return ""
     with contextlib.suppress(OSError):
-        channel.write_record(records.UNANSWERED, {}, flush=False)
+        channel.remove_records(records.UNANSWERED)
     return NOTE.format(reason=reason)

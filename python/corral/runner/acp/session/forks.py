@@ -30,7 +30,7 @@ _MAY_BE_LOST: Final = (
 def mark_lent(channel: Channel) -> None:
     """Record that a terminal gets the channel's session. Raises `OSError`."""
     distrust_mode(channel)
-    channel.write_record(records.LENT, {"session": channel.session_id()}, flush=True)
+    channel.write_record(records.LENT, channel.session_id() or "", flush=True)
     reset_cost(channel)
 
 
@@ -48,7 +48,7 @@ def reset_cost(channel: Channel) -> None:
 
 
 def is_lent(channel: Channel, session_id: str) -> bool:
-    return channel.read_record(records.LENT).get("session") == session_id
+    return channel.find_record(records.LENT) == session_id
 
 
 def describe_visit(visit: Visit, *, has_own_turns: bool) -> str:

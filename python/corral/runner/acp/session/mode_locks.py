@@ -24,7 +24,7 @@ class ModeLocks:
 
     def find_required_mode(self) -> tuple[str, str]:
         """Return who set the strictest lock, and its mode. Both are empty without a lock."""
-        locks = list(self._read().items())
+        locks = list(self._place.read_record(records.LOCKS).items())
         return locks[-1] if locks else ("", "")
 
     def find_objector(self, mode: str | None) -> str | None:
@@ -39,7 +39,7 @@ class ModeLocks:
         self.lift(mode)
         is_return = mode == base and not self._is_as_strict(mode, previous)
         if not (self._is_as_strict(previous, mode) or is_return):
-            locks = self._read()
+            locks = self._place.read_record(records.LOCKS)
             locks.pop(self._sender, None)  # so that the new lock, the strictest, comes last
             self._place.write_record(records.LOCKS, locks | {self._sender: mode}, flush=True)
 
@@ -49,11 +49,12 @@ class ModeLocks:
 
     def drop(self, mode: str) -> None:
         """Remove the locks on a mode that no longer exists."""
-        self._remove([owner for owner, locked in self._read().items() if locked == mode])
+        locks = self._place.read_record(records.LOCKS)
+        self._remove([owner for owner, locked in locks.items() if locked == mode])
 
     def _list_broken(self, mode: str | None) -> list[str]:
         """Return the owners of the locks that this mode would break."""
-        locks = self._read()
+        locks = self._place.read_record(records.LOCKS)
         if not mode:
             return list(locks)
         return [owner for owner, locked in locks.items() if not self._is_as_strict(mode, locked)]
@@ -63,8 +64,6 @@ class ModeLocks:
 
     def _remove(self, owners: list[str]) -> None:
         if owners:
-            kept = {owner: mode for owner, mode in self._read().items() if owner not in owners}
+            locks = self._place.read_record(records.LOCKS)
+            kept = {owner: mode for owner, mode in locks.items() if owner not in owners}
             self._place.write_record(records.LOCKS, kept, flush=True)
-
-    def _read(self) -> dict[str, str]:
-        return {owner: str(mode) for owner, mode in self._place.read_record(records.LOCKS).items()}

@@ -98,8 +98,7 @@ class SessionSettings:
 
     async def restore(self, mode: str | None = None) -> list[str]:
         """Select the operator's mode, and then what senders have chosen. Return any notes."""
-        stored = self._channel.read_record(records.CHOICES)
-        self._choices = {category: str(value) for category, value in stored.items()}
+        self._choices = self._channel.read_record(records.CHOICES)
         initial = self._choices.get("initial_mode") or self.selectors[MODE].current
         mode = mode or self._plan.mode
         self._base_mode = mode or initial

@@ -7,12 +7,13 @@ An agent may also go on by itself while the task waits for its retry. That progr
 """
 
 import contextlib
-from typing import Final, NamedTuple
+from dataclasses import dataclass, replace
+from typing import Final
 
-from corral.core.shapes import as_list
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
+from corral.runner.storage.records import Record
 
 CALLS_MAX: Final = 32
 NOTE = (
@@ -28,30 +29,34 @@ REPLIED: Final = "The chat has shown what you wrote in those turns."
 MAY_END: Final = f"If that has answered the message in full, reply only {QUIET_REPLY}."
 
 
-class Progress(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Progress:
     """What the agent has done by itself since a failure. `calls` has a sentence for each."""
 
     calls: list[str]
-    has_replied: bool
+    replied: bool
 
     def compose_note(self, *, may_be_quiet: bool) -> str:
         sentences = [PROGRESS, *self.calls]
-        if self.has_replied:
+        if self.replied:
             sentences.append(REPLIED)
         if may_be_quiet:
             sentences.append(MAY_END)
         return " ".join(sentences)
 
 
+_PROGRESS: Final = Record(records.OWN_PROGRESS, Progress)
+
+
 def compose_note(channel: Channel, task: str) -> str:
     """Return the note for a prompt of this task, if it follows an unfinished one of another."""
-    unfinished = channel.read_record(records.UNFINISHED).get("task")
+    unfinished = channel.read_record(records.UNFINISHED)
     return NOTE if unfinished and unfinished != task else ""
 
 
 def store_task(channel: Channel, task: str) -> None:
     with contextlib.suppress(OSError):  # a full disk costs the note, and not the turn
-        channel.write_record(records.UNFINISHED, {"task": task}, flush=False)
+        channel.write_record(records.UNFINISHED, task, flush=False)
 
 
 def erase_task(channel: Channel) -> None:
@@ -60,20 +65,17 @@ def erase_task(channel: Channel) -> None:
 
 
 def read_progress(channel: Channel) -> Progress | None:
-    record = channel.read_record(records.OWN_PROGRESS)
-    if not record:
-        return None
-    return Progress(list(map(str, as_list(record.get("calls")))), bool(record.get("replied")))
+    return channel.find_record(_PROGRESS)
 
 
 def store_call(channel: Channel, sentence: str) -> None:
-    progress = read_progress(channel) or Progress([], has_replied=False)
-    _write_progress(channel, progress._replace(calls=[*progress.calls, sentence][-CALLS_MAX:]))
+    progress = read_progress(channel) or Progress([], replied=False)
+    _write_progress(channel, replace(progress, calls=[*progress.calls, sentence][-CALLS_MAX:]))
 
 
 def store_reply(channel: Channel) -> None:
-    progress = read_progress(channel) or Progress([], has_replied=False)
-    _write_progress(channel, progress._replace(has_replied=True))
+    progress = read_progress(channel) or Progress([], replied=False)
+    _write_progress(channel, replace(progress, replied=True))
 
 
 def erase_progress(channel: Channel) -> None:
@@ -82,6 +84,5 @@ def erase_progress(channel: Channel) -> None:
 
 
 def _write_progress(channel: Channel, progress: Progress) -> None:
-    record = {"calls": progress.calls, "replied": progress.has_replied}
     with contextlib.suppress(OSError):
-        channel.write_record(records.OWN_PROGRESS, record, flush=False)
+        channel.write_record(_PROGRESS, progress, flush=False)

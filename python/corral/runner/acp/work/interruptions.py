@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from corral.core import logs
 from corral.core.clock import wall_ms
-from corral.core.shapes import as_list
 from corral.runner.storage import records
 from corral.runner.storage.directories import RETENTION_S, Channel
 
@@ -41,11 +40,7 @@ class Interruptions:
 
     def load(self) -> None:
         """Read the lists, and erase the expired ones. Call this before each prompt."""
-        self._stored = []
-        for item in as_list(self._channel.read_record(records.INTERRUPTED).get("lists")):
-            match item:
-                case [int(stored_ms), str(text)]:
-                    self._stored.append(_List(stored_ms, text))
+        self._stored = [_List(*item) for item in self._channel.read_record(records.INTERRUPTED)]
         oldest_ms = wall_ms() - RETENTION_S * 1000
         self._earlier = [stored for stored in self._stored if stored.stored_ms > oldest_ms]
         self._current = ""
@@ -80,7 +75,7 @@ class Interruptions:
             self.erase()
         elif lists != self._stored:
             try:
-                self._channel.write_record(records.INTERRUPTED, {"lists": lists}, flush=True)
+                self._channel.write_record(records.INTERRUPTED, [*lists], flush=True)
                 self._stored = lists
             except OSError as error:
                 _log.warning("work_list_not_stored", error=error.strerror)

@@ -3,7 +3,6 @@
 import contextlib
 from typing import Final
 
-from corral.core.shapes import as_list
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
@@ -12,19 +11,14 @@ NOTES_MAX: Final = 16
 
 def store_note(channel: Channel, note: str) -> None:
     """Add a note, and drop the oldest above the limit. Raises `OSError`."""
-    notes = [other for other in _read_notes(channel) if other != note]
+    notes = [other for other in channel.read_record(records.WORK_NOTES) if other != note]
     notes.append(note)
-    channel.write_record(records.WORK_NOTES, {"notes": notes[-NOTES_MAX:]}, flush=False)
+    channel.write_record(records.WORK_NOTES, notes[-NOTES_MAX:], flush=False)
 
 
 def take_notes(channel: Channel) -> list[str]:
-    notes = _read_notes(channel)
+    notes = channel.read_record(records.WORK_NOTES)
     if notes:
         with contextlib.suppress(OSError):  # the model is then told again
             channel.remove_records(records.WORK_NOTES)
     return notes
-
-
-def _read_notes(channel: Channel) -> list[str]:
-    stored = as_list(channel.read_record(records.WORK_NOTES).get("notes"))
-    return [note for note in stored if isinstance(note, str)]

@@ -1,6 +1,6 @@
 """Keep on disk what the next process of a conversation must know about this one's work."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from corral.core import logs
 from corral.runner.acp.machine.items import Item, ReportedItem
@@ -27,8 +27,8 @@ class WorkRecord:
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
-        self._stored: Mapping[str, object] = {}
-        self._loaded: Mapping[str, object] = {}  # as the previous process has left it
+        self._stored: records.Work = {}
+        self._loaded: records.Work = {}  # as the previous process has left it
 
     @property
     def are_timers_off(self) -> bool:

@@ -5,10 +5,9 @@ because a new `!issue` can continue a conversation whose proxy still runs.
 """
 
 import json
-from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from corral.core.ids import hex_id
 from corral.core.wire.issues import Assignment, read_time
@@ -34,7 +33,7 @@ def digest_issue(issue: Issue) -> str:
     return hex_id("cowboy/issue-text/1", json.dumps([issue.title, issue.body]))
 
 
-def update_record(record: Mapping[str, Any], assignment: Assignment) -> dict[str, Any]:
+def update_record(record: records.Issue, assignment: Assignment) -> records.Issue:
     """Return a conversation's `issue` record with the hand-over that applies after a message.
 
     Every message of a task has the same one. A reply to an earlier task of the conversation has an
@@ -43,17 +42,17 @@ def update_record(record: Mapping[str, Any], assignment: Assignment) -> dict[str
     is_newer = assignment.handed_over_s > read_time(record.get("handed_over_s"))
     if assignment.starts or is_newer or "digest" not in record:
         return {**record, "handed_over_s": assignment.handed_over_s, "digest": assignment.digest}
-    return dict(record)
+    return record
 
 
 def read_hand_over(route: ForgeRoute) -> HandOver:
     """Return the hand-over of the route's task. A missing or damaged record gives the defaults."""
     if "issue_record" not in route:
         return HandOver()
-    record = Channel.of_record(Path(route["issue_record"])).read_record(records.ISSUE)
-    digest = record.get("digest")
-    if not isinstance(digest, str):
+    record = Channel.of_record(Path(route["issue_record"])).find_record(records.ISSUE)
+    if record is None or "digest" not in record:
         return HandOver()
+    digest = record["digest"]
     if time_s := read_time(record.get("handed_over_s")):
         return HandOver(datetime.fromtimestamp(time_s, UTC).strftime(TIME_FORMAT), digest)
     return HandOver(digest=digest)

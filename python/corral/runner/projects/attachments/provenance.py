@@ -124,11 +124,11 @@ class Provenance:
     def restore(self) -> None:
         """Continue from the record of an earlier process."""
         record = self._channel.read_record(records.FILES)
-        with contextlib.suppress(AttributeError, KeyError, TypeError, ValueError):
-            self._versions = {path: int(ns) for path, ns in record["versions"].items()}
-            self._periods.extend([int(start), int(end)] for start, end in record["periods"])
-            self._inherited_ns = int(record.get("inherited_ns", 0))
-            self._unreadable = list(record.get("unreadable", ()))
+        if "versions" in record and "periods" in record:
+            self._versions = record["versions"]
+            self._periods.extend(period for period in record["periods"] if len(period) == 2)
+            self._inherited_ns = record.get("inherited_ns", 0)
+            self._unreadable = record.get("unreadable", [])
             self._deleted = set(record.get("deleted", ()))
             self._deleted_by_others = set(record.get("deleted_by_others", ()))
 

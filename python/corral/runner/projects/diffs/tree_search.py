@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from itertools import islice
 from pathlib import Path
 
-from corral.core.shapes import as_object
 from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.projects.repositories.repository import resolve
 from corral.runner.projects.repositories.working_tree import (
@@ -73,10 +72,8 @@ def read_start(channel: Channel, tree: WorkingTree) -> str | None:
     """Return the session's first commit. It is empty if there was none, and None if unknown."""
     record = channel.read_record(records.START)
     if "below" in record:
-        commit = as_object(record["below"]).get(tree.subfolder, "")
-    else:
-        commit = None if tree.subfolder else record.get("commit")
-    return commit if isinstance(commit, str) else None
+        return record["below"].get(tree.subfolder, "")
+    return None if tree.subfolder else record.get("commit")
 
 
 async def record_start(git: Git, channel: Channel, root: Path) -> None:

@@ -60,7 +60,7 @@ class KeptFiles:
 
     def locate(self, project: str, conversation: Channel) -> Path:
         """Return the record of a conversation's clone, in the home that it has now."""
-        home = str(conversation.read_record(records.HOME).get("name", _NO_HOME))
+        home = conversation.read_record(records.HOME) or _NO_HOME
         return self._name_record(project, conversation, sanitise_file_name(home))
 
     def find(self, project: str, conversation: Channel) -> Path | None:

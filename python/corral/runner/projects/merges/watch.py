@@ -7,7 +7,7 @@ moves just before a new request. A move is recorded first, so the next start com
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import NamedTuple
+from dataclasses import dataclass, replace
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
@@ -46,7 +46,8 @@ _DAMAGED = (
 _log = logs.get("cowboy.runner")
 
 
-class _State(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _State:
     """What outlasts the agent's process."""
 
     push: Push | None = None
@@ -80,7 +81,7 @@ class MergeWatch:
         self._base_branch = base_branch
         self._is_busy = is_busy
         self._is_followed = is_followed
-        self._state = self._load()
+        self._state = self._lineage.read_merge(self._project, _State)
         self._finder = FateFinder(clone)
         self._fate: Fate | None = None
         self._looks: set[asyncio.Task[None]] = set()  # all but one are cancelled
@@ -115,9 +116,9 @@ class MergeWatch:
                 await self._follow(fate, request)
             except _ERRORS:
                 self._report_stay(fate, "git could not inspect or change it")
-            self._remember(self._state._replace(may_hold_locks=self._state.move is not None))
+            self._remember(replace(self._state, may_hold_locks=self._state.move is not None))
         if self._state.push:
-            self._remember(self._state._replace(task=request.origin.task))
+            self._remember(replace(self._state, task=request.origin.task))
         if is_warm:
             self._cancel_looks()  # a poll may have asked just before the merge
             self._start_look()
@@ -126,18 +127,18 @@ class MergeWatch:
     def take_note(self) -> str:
         """Return the news for the model, once."""
         note = self._state.for_model
-        self._remember(self._state._replace(for_model=""))
+        self._remember(replace(self._state, for_model=""))
         return note
 
     def end_request(self, *, was_sent: bool, has_reply: bool) -> str:
         """Start polling. Return what the reply must add about a merge that was seen too late."""
         news = ""
         if was_sent:
-            self._remember(self._state._replace(for_chat=""))
+            self._remember(replace(self._state, for_chat=""))
             if self._fate and has_reply:
                 self._report_stay(self._fate, "this request had already begun")
                 news = self._state.for_chat
-                self._remember(self._state._replace(for_chat=""))
+                self._remember(replace(self._state, for_chat=""))
         self._stop_polling()
         self._polls_left = POLLS_MAX
         self._schedule_poll()
@@ -210,7 +211,7 @@ class MergeWatch:
         branches = await read_branches(self._clone)
         bases = branches.list_bases(self._base_branch)
         push = branches.find_push(self._clone, self.read_branch(), bases, self._state.push)
-        self._remember(self._state._replace(push=push))
+        self._remember(replace(self._state, push=push))
         self._report_overtaken(push)
         self._fate = await self._finder.find_fate(branches, push, bases) if push else None
         if push:
@@ -231,7 +232,7 @@ class MergeWatch:
         if branches.remote.get(fate.push.name, fate.push.commit) != fate.push.commit:
             self._report_stay(fate, _PUSHED_AGAIN)
             return
-        self._store(self._state._replace(may_hold_locks=True))
+        self._store(replace(self._state, may_hold_locks=True))
         await moves.update_refs(clone, fate)
         if obstacle := await moves.find_obstacle(clone, branches, fate):
             self._report_stay(fate, obstacle)
@@ -244,7 +245,7 @@ class MergeWatch:
             base=fate.base,
             event=_describe_fate(fate),
         )
-        self._store(self._state._replace(move=move, push=fate.push))
+        self._store(replace(self._state, move=move, push=fate.push))
         crashpoint(crashpoints.MOVING)
         try:
             await moves.check_out(clone, move)
@@ -265,14 +266,14 @@ class MergeWatch:
 
     async def _settle_move(self) -> None:
         """Complete the recorded move if git has made all of it, and otherwise undo it."""
-        state = self._state._replace(move=None, may_hold_locks=False)
+        state = replace(self._state, move=None, may_hold_locks=False)
         if move := self._state.move:
             try:
                 if await self._verify_move(move):
                     await moves.finish_move(self._clone, move)
                     holding = self._lineage.read_holding(self._project)
-                    self._lineage.write_holding(self._project, holding._replace(branch=move.branch))
-                    state = _add_news(state._replace(push=None), _describe_move(move), _AFTER_MOVE)
+                    self._lineage.write_holding(self._project, replace(holding, branch=move.branch))
+                    state = _add_news(replace(state, push=None), _describe_move(move), _AFTER_MOVE)
                     self._fate = None
             except _ERRORS:
                 state = _add_news(state, f"{move.event} {_DAMAGED}", _AFTER_STAY)
@@ -315,22 +316,9 @@ class MergeWatch:
         """The conversation that takes over the clone after `!new` is told too."""
         return f"{self._lineage.read_holding(self._project).holder} {push.name} {push.commit}"
 
-    def _load(self) -> _State:
-        try:
-            state = _State(**self._lineage.read_merge(self._project))
-            return state._replace(
-                push=Push(*map(str, state.push)) if state.push else None,
-                move=Move(*map(str, state.move)) if state.move else None,
-                told=tuple(state.told),
-                for_chat=str(state.for_chat),
-                for_model=str(state.for_model),
-            )
-        except TypeError:
-            return _State()
-
     def _store(self, state: _State) -> None:
         if state != self._state:
-            self._lineage.write_merge(self._project, state._asdict())
+            self._lineage.write_merge(self._project, state)
             self._state = state
 
     def _remember(self, state: _State) -> None:
@@ -346,11 +334,11 @@ def is_repeat(request: PrepareRequest) -> bool:
 
 
 def _add_news(state: _State, news: str, advice: str) -> _State:
-    return state._replace(for_chat=news, for_model=f"Note from the chat system: {news} {advice}")
+    return replace(state, for_chat=news, for_model=f"Note from the chat system: {news} {advice}")
 
 
 def _add_told(state: _State, key: str) -> _State:
-    return state._replace(told=(*state.told, key)[-TOLD_MAX:])
+    return replace(state, told=(*state.told, key)[-TOLD_MAX:])
 
 
 def _describe_fate(fate: Fate) -> str:

@@ -14,7 +14,7 @@ from corral.runner.storage.directories import Channel
 
 def enter_home(channel, name):
     channel.create()
-    channel.write_record(records.HOME, {"name": name}, flush=False)
+    channel.write_record(records.HOME, name, flush=False)
     channel.write_record(records.SERVES_CHAT, {}, flush=False)
     return conversations.build_route({"repository": "acme/shop"}, "scout", channel, "corral/own")
 
