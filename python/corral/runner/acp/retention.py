@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from corral.core import logs
+from corral.core import codec, logs
 from corral.core.clock import wall_ms
 from corral.runner.acp import uploads
 from corral.runner.acp.tools.schedule_tool import ScheduleTool
@@ -147,18 +147,11 @@ class Retention:
 
     def _load(self, path: Path) -> None:
         """Read an entry. Delete one that is damaged, or that a kill left half written."""
-        with contextlib.suppress(ValueError):
-            match json.loads(path.read_bytes()):
-                case {
-                    "session": str(session),
-                    "lineage": str(lineage),
-                    "started_ms": int(started_ms),
-                    "one_off": bool(one_off),
-                    "replaced": bool(replaced),
-                } if path.suffix == ".json":
-                    self._entries[session] = _Entry(session, lineage, started_ms, one_off, replaced)
-                    return
-        path.unlink()
+        entry = codec.convert_or_none(codec.parse(path.read_bytes()), _Entry)
+        if entry and path.suffix == ".json":
+            self._entries[entry.session] = entry
+        else:
+            path.unlink()
 
     def _store(self, entry: _Entry) -> None:
         if entry == self._entries.get(entry.session):

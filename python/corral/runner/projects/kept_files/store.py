@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from corral.core import logs
+from corral.core import codec, logs
 from corral.core.text import sanitise_file_name
 from corral.runner.projects.repositories.git import Git
 from corral.runner.projects.repositories.repository import resolve
@@ -204,14 +204,7 @@ def _is_current(archive: Path) -> bool:
 def _read_record(path: Path) -> _Record:
     """Return a record. One that is missing or damaged is empty."""
     with contextlib.suppress(OSError, ValueError):
-        match json.loads(path.read_bytes()):
-            case {
-                "kept": str(kept),
-                "left_out": str(left_out),
-                "size_bytes": int(size_bytes),
-                "is_expendable": bool(is_expendable),
-            }:
-                return _Record(kept, left_out, size_bytes, is_expendable)
+        return codec.convert(json.loads(path.read_bytes()), _Record)
     return _Record()
 
 
