@@ -12,6 +12,7 @@ import pytest
 from corral.core import codec
 from corral.runner.acp import uploads
 from corral.runner.acp.session import unfinished_tasks
+from corral.runner.acp.work import interruptions
 from corral.runner.follow import tracker
 from corral.runner.follow.labels.rules import LabelRecord
 from corral.runner.follow.records import parse_record
@@ -29,7 +30,7 @@ REWRITERS = {
 }
 DECLARED = [
     *vars(records).values(),
-    *(uploads.RECORD, unfinished_tasks._PROGRESS, tracker._PROGRESS),
+    *(uploads.RECORD, interruptions._RECORD, unfinished_tasks._PROGRESS, tracker._PROGRESS),
     *(switches.CHAT, switches.OFFER, switches.SOLE_USER, switches._SWITCHES),
     Record(records.name_holding("shop"), Holding),
     Record(records.name_merge("shop"), watch._State),

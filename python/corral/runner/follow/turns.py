@@ -70,7 +70,8 @@ def prepare_conversation(channel: Channel, record: PullRecord) -> None:
     Lineage(channel, "").write_holding(
         record.project, Holding(channel.directory.name, record.branch)
     )
-    channel.write_record(records.PROJECT, {"name": record.project, "shared": ""}, flush=True)
+    project = records.Project(name=record.project, shared="")
+    channel.write_record(records.PROJECT, project, flush=True)
     fields = FollowUp(number=record.number, branch=record.branch)
     channel.write_record(records.FOLLOW_UP, fields, flush=True)
 

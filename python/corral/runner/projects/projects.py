@@ -222,7 +222,7 @@ class Projects:
         place = channel.find_place(request.origin.place)
         if place is not channel:
             channel.create()  # and its parent
-            place.write_record(records.PROJECT, {"name": name}, flush=True)
+            place.write_record(records.PROJECT, records.Project(name=name), flush=True)
         crashpoint(crashpoints.PROJECT_CHOSEN)
 
     async def find_current(self, location: Location) -> Location:

@@ -263,3 +263,13 @@ async def test_a_chat_moves_between_its_clone_and_the_newly_shared_original(runn
     for word, folder in (("accept", project["path"]), ("back", clone), ("back", project["path"])):
         await runner.say(f"!handoff {word}", **DIRECT)
         assert await runner.say("show cwd", **DIRECT) == folder
+
+
+async def test_a_terminal_gets_no_conversation_whose_limits_are_damaged(runner):
+    await start(runner)
+    await runner.say("hello", **DIRECT)
+    (chat,) = runner.channels.glob("*.chat")
+    chat.with_suffix(".issue").write_text('{"number": 3')
+    async with lock_chat(runner) as request:
+        with pytest.raises(UsageError, match="issue is damaged"):
+            await runner.desk["lend"](request)

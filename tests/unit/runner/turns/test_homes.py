@@ -245,3 +245,13 @@ async def test_a_post_needs_its_conversations_proof(runner, sandbox, tmp_path):
         engine.find_turn.return_value = late.Route(channel=channel)
         with pytest.raises(UsageError, match=error):
             await handlers.post({"turn_id": "turn", "proof": proof})
+
+
+async def test_a_record_that_names_no_home_refuses_the_request(runner, sandbox):
+    await runner.start(**SHELL)
+    channel = Channel(runner.channels, "bob")
+    channel.create()
+    for record in ("home", "group-home"):
+        channel.locate_record(record).write_text('{"name": "../owner"}')
+        assert f".{record} is damaged" in (await runner.prepare("true", **message("bob"))).reason
+        channel.remove_records(record)

@@ -5,12 +5,13 @@ A prompt's list is stored while it runs and erased when it finishes, so a kill n
 """
 
 import contextlib
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from corral.core import logs
 from corral.core.clock import wall_ms
 from corral.runner.storage import records
 from corral.runner.storage.directories import RETENTION_S, Channel
+from corral.runner.storage.records import Record
 
 LISTS_MAX = 8
 NOTE = (
@@ -28,6 +29,9 @@ class _List(NamedTuple):
     text: str
 
 
+_RECORD: Final = Record(records.INTERRUPTED, list[_List], "lists")
+
+
 class Interruptions:
     """One conversation's undelivered lists. A failing disk costs them, and never a turn."""
 
@@ -40,7 +44,7 @@ class Interruptions:
 
     def load(self) -> None:
         """Read the lists, and erase the expired ones. Call this before each prompt."""
-        self._stored = [_List(*item) for item in self._channel.read_record(records.INTERRUPTED)]
+        self._stored = self._channel.read_record(_RECORD)
         oldest_ms = wall_ms() - RETENTION_S * 1000
         self._earlier = [stored for stored in self._stored if stored.stored_ms > oldest_ms]
         self._current = ""
@@ -75,7 +79,7 @@ class Interruptions:
             self.erase()
         elif lists != self._stored:
             try:
-                self._channel.write_record(records.INTERRUPTED, [*lists], flush=True)
+                self._channel.write_record(_RECORD, lists, flush=True)
                 self._stored = lists
             except OSError as error:
                 _log.warning("work_list_not_stored", error=error.strerror)
