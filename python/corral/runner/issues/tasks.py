@@ -26,7 +26,7 @@ from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.storage import records
-from corral.runner.storage.directories import Channel
+from corral.runner.storage.directories import Channel, RecordSet
 
 FORGE_TIMEOUT_S = 14.0  # with the child's start, below the bridge's wait for a report
 SESSIONS_MAX: Final = 8  # remembered for each issue
@@ -153,9 +153,9 @@ class IssueTasks:
         label = self._plan.projects[project].get("issue_label") or ""
         return find_obstacle(assignment, facts, label)
 
-    def _open_index(self, repository: str, number: int) -> Channel:
+    def _open_index(self, repository: str, number: int) -> RecordSet:
         """Return the holder of an issue's list of conversations. All sources share it."""
-        return Channel(self._channels, f"{self._agent}\nissue\n{repository}\n{number}")
+        return RecordSet(self._channels, f"{self._agent}\nissue\n{repository}\n{number}")
 
     def _map_branches(self, repository: str, number: int) -> dict[str, str]:
         """Return the home of each branch on which one of an issue's tasks has a pull request."""

@@ -36,13 +36,57 @@ class DamagedRecordError(Exception):
         super().__init__(f"its record {path.name} is damaged; the operator can restore that file")
 
 
-class Channel:
+class RecordSet:
+    """The records of one key, each a file named `directory` plus the record's suffix."""
+
+    def __init__(self, root: Path, key: str) -> None:
+        self.directory = root / session_uuid(key)
+
+    def locate_record(self, name: str) -> Path:
+        return self.directory.with_suffix(f".{name}").absolute()
+
+    def has_record(self, name: str) -> bool:
+        return os.path.lexists(self.locate_record(name))
+
+    def find_record[Content](self, record: Record[Content]) -> Content | None:
+        """Return a record's content, or None if it is missing or damaged. Never raises."""
+        try:
+            return self._parse_record(record)
+        except OSError, codec.CodecError:
+            return record.if_damaged if self.has_record(record) else None
+
+    def read_record[Content](self, record: Record[Content]) -> Content:
+        """Like `find_record`, but return the type's empty value in the place of None."""
+        return self.find_record(record) or record.kind()
+
+    def check_records(self, *limits: Record[Any]) -> None:
+        """Raise `DamagedRecordError` if one of these records exists, and is not of its type."""
+        for record in filter(self.has_record, limits):
+            try:
+                self._parse_record(record)
+            except codec.CodecError, FileNotFoundError, IsADirectoryError:
+                raise DamagedRecordError(self.locate_record(record)) from None
+
+    def write_record[Content](
+        self, record: Record[Content], content: Content, *, flush: bool
+    ) -> None:
+        stored = codec.to_json({record.key: content} if record.key else content)
+        _replace(self.locate_record(record), json.dumps(stored).encode(), flush=flush)
+
+    def _parse_record[Content](self, record: Record[Content]) -> Content:
+        stored = codec.parse(self.locate_record(record).read_bytes())
+        if record.key:
+            stored = as_object(stored).get(record.key)
+        return codec.convert(stored, record.kind)
+
+
+class Channel(RecordSet):
     """The persistent state of one channel. Methods raise `OSError`."""
 
     def __init__(self, root: Path, session: str, scope: str = "") -> None:
+        super().__init__(root, session)
         self._scope = scope  # keeps the places of different agents and sources apart
         self.session = session
-        self.directory = root / session_uuid(session)
         self._session_file = self.locate_record(records.SESSION)
 
     @classmethod
@@ -96,43 +140,6 @@ class Channel:
         draft.write_bytes(data)
         _flush(draft)
         return draft
-
-    def locate_record(self, name: str) -> Path:
-        return self.directory.with_suffix(f".{name}").absolute()
-
-    def has_record(self, name: str) -> bool:
-        return os.path.lexists(self.locate_record(name))
-
-    def find_record[Content](self, record: Record[Content]) -> Content | None:
-        """Return a record's content, or None if it is missing or damaged. Never raises."""
-        try:
-            return self._parse_record(record)
-        except OSError, codec.CodecError:
-            return record.if_damaged if self.has_record(record) else None
-
-    def read_record[Content](self, record: Record[Content]) -> Content:
-        """Like `find_record`, but return the type's empty value in the place of None."""
-        return self.find_record(record) or record.kind()
-
-    def check_records(self, *limits: Record[Any]) -> None:
-        """Raise `DamagedRecordError` if one of these records exists, and is not of its type."""
-        for record in filter(self.has_record, limits):
-            try:
-                self._parse_record(record)
-            except codec.CodecError, FileNotFoundError, IsADirectoryError:
-                raise DamagedRecordError(self.locate_record(record)) from None
-
-    def write_record[Content](
-        self, record: Record[Content], content: Content, *, flush: bool
-    ) -> None:
-        stored = codec.to_json({record.key: content} if record.key else content)
-        _replace(self.locate_record(record), json.dumps(stored).encode(), flush=flush)
-
-    def _parse_record[Content](self, record: Record[Content]) -> Content:
-        stored = codec.parse(self.locate_record(record).read_bytes())
-        if record.key:
-            stored = as_object(stored).get(record.key)
-        return codec.convert(stored, record.kind)
 
 
 class TurnFiles:
