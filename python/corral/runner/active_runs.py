@@ -28,8 +28,9 @@ from corral.runner.protocol.messages import (
     RunResult,
     RunState,
 )
+from corral.runner.protocol.names import source_of
 from corral.runner.replies.outcome import Cause
-from corral.runner.starter import RefusedError, Started, Starter, source_of
+from corral.runner.starter import RefusedError, Started, Starter
 from corral.runner.supervision.store import RecordPhase, RecordStore, RunRecord
 
 if TYPE_CHECKING:

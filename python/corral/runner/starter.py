@@ -29,12 +29,12 @@ from corral.runner.protocol.messages import (
     RunPhase,
     RunState,
 )
+from corral.runner.protocol.names import source_of
 from corral.runner.protocol.plan import (
     AcpPlan,
     EchoPlan,
     ExecPlan,
     MetadataError,
-    OutputRules,
     Plan,
     TamqPlan,
     agent_environment,
@@ -42,7 +42,7 @@ from corral.runner.protocol.plan import (
 )
 from corral.runner.replies.outcome import FOLDER_MISSING
 from corral.runner.replies.redaction import Secrets
-from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun
+from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun, reply_at_once
 from corral.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
 from corral.runner.spending.sources import Countings
 from corral.runner.storage import records
@@ -77,12 +77,6 @@ _OWN_RUNS = (DIFF, HANDOFF, TAKEBACK)  # commands that need no warm agent
 _log = logs.get("cowboy.runner")
 
 
-def source_of(turn: str) -> str:
-    """Return the source in a turn id (`<agent>.<source>.…`), or an empty string."""
-    _, _, rest = turn.partition(".")
-    return rest.partition(".")[0]
-
-
 def _has_own_run(request: PrepareRequest) -> bool:
     """Whether it is a command that needs no warm agent. An answer never is."""
     return request.order.last_command in _OWN_RUNS and request.approval in (None, STEER_ID)
@@ -91,14 +85,7 @@ def _has_own_run(request: PrepareRequest) -> bool:
 def _refuse_follow_up(request: PrepareRequest, on_over: Callable[[], None]) -> EchoRun:
     from corral.runner.follow.turns import format_refusal
 
-    return _reply_at_once(format_refusal(request).encode(), on_over)
-
-
-def _reply_at_once(
-    text: bytes, on_over: Callable[[], None], kind: type[EchoRun] = EchoRun
-) -> EchoRun:
-    rules = OutputRules(envelope=False, reply_max_bytes=len(text))
-    return kind(EchoPlan(rules), text, on_over)
+    return reply_at_once(format_refusal(request).encode(), on_over)
 
 
 class RefusedError(Exception):
@@ -363,7 +350,7 @@ class Starter:
             return Started(_refuse_follow_up(request, on_over), record)
         if refusal := self._refuse_continuation(request):
             self._store.save(record)
-            return Started(_reply_at_once(refusal.encode(), on_over, RefusedRun), record)
+            return Started(reply_at_once(refusal.encode(), on_over, RefusedRun), record)
         if run := self._start_query(request, on_over):
             self._store.save(record)
             return Started(run, record)
@@ -513,7 +500,7 @@ class Starter:
             from corral.runner.runs.handoff_run import HandoffRun
 
             return HandoffRun(desk, request, on_over)
-        return _reply_at_once(NO_HANDOFF, on_over)
+        return reply_at_once(NO_HANDOFF, on_over)
 
     def _start_query(self, request: PrepareRequest, on_over: Callable[[], None]) -> Run | None:
         """Return the run of a query about pull requests, issues or background work."""

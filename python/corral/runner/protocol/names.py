@@ -24,6 +24,12 @@ def session_id(agent: str, source: str, channel: bytes) -> str:
     return hex_id("cowboy/session/1", agent, source, channel)
 
 
+def source_of(turn: str) -> str:
+    """Return the source in a turn id (`<agent>.<source>.…`), or an empty string."""
+    _, _, rest = turn.partition(".")
+    return rest.partition(".")[0]
+
+
 def is_corrals_branch(name: str) -> bool:
     """Whether this is a conversation's branch, `corral/ID` or `corral/ID-…`."""
     return re.fullmatch(r"corral/[0-9a-f]{8}(-.*)?", name) is not None

@@ -20,7 +20,7 @@ from corral.runner.protocol.messages import (
     RunPhase,
     RunResult,
 )
-from corral.runner.protocol.plan import EchoPlan, ExecPlan
+from corral.runner.protocol.plan import EchoPlan, ExecPlan, OutputRules
 from corral.runner.replies import failure_cause
 from corral.runner.replies.outcome import (
     SIGKILL,
@@ -318,3 +318,10 @@ class RefusedRun(EchoRun):
 
     def go(self) -> None:
         self._finish(RunResult(RunOutcome.FAILED, self._prompt, "", went=True))
+
+
+def reply_at_once(
+    text: bytes, on_over: Callable[[], None], kind: type[EchoRun] = EchoRun
+) -> EchoRun:
+    rules = OutputRules(envelope=False, reply_max_bytes=len(text))
+    return kind(EchoPlan(rules), text, on_over)
