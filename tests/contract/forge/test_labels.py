@@ -12,7 +12,7 @@ from corral.core.wire import run_facts
 from corral.local.servers.wait import until
 from corral.runner.follow import poll_failures
 from corral.runner.follow.labels import poll_main, poller
-from corral.runner.follow.poll_messages import LabelRequest
+from corral.runner.follow.labels.rules import LabelRequest
 from corral.runner.follow.request_budget import RequestBudgets
 from tests.contract.forge.test_forge_facts import GITHUB, GITLAB, gitea, on, on_all, server
 from tests.harness.forge.mocks import Response

@@ -3,7 +3,6 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from corral.runner.follow.labels.rules import LabelRecord
 from corral.runner.follow.quotas import Quota
 from corral.runner.follow.snapshots import ReadDepth, Snapshot
 from corral.runner.forge.api.rate_limits import RateLimit
@@ -52,14 +51,3 @@ class PollResult(NamedTuple):
     def is_rate_limited(self) -> bool:
         """Whether the forge's rate limit has ended the poll early."""
         return bool(self.wait_s) and not (self.is_complete or self.error)
-
-
-class LabelRequest(NamedTuple):
-    """The instructions for one poll of labelled issues. `poll` has no targets."""
-
-    poll: PollRequest
-    record: LabelRecord
-
-    @property
-    def route(self) -> ForgeRoute:
-        return self.poll.route

@@ -21,7 +21,6 @@ from corral.runner.follow.records import Address, PullRecord, derive_key, parse_
 from corral.runner.forge.conversations import read_home
 from corral.runner.forge.records import journal
 from corral.runner.forge.records.journal import Entry, Step
-from corral.runner.handoff.switches import CHAT
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
 from corral.runner.protocol.plan import AcpPlan
@@ -272,19 +271,19 @@ class JournalTracker:
         A conversation that can be handed off has a record of its first message, which names the
         chat. For any other, only the home is known.
         """
-        chat = channel.find_record(CHAT)
+        chat = channel.read_record(Record(records.CHAT, dict[str, Any]))
+        name = str(chat.get("channel", ""))
         address = Address(read_home(channel))
-        if chat is None:
+        if chat.get("session") != session_id(self._agent, self._source, os.fsencode(name)):
             return address
-        if chat.session != session_id(self._agent, self._source, os.fsencode(chat.channel)):
-            return address
-        audience = self._list_audience(channel, chat.owner, ())
+        sender = str(chat.get("owner", ""))
+        audience = self._list_audience(channel, sender, ())
         return replace(
             address,
-            session=chat.session,
-            channel=chat.channel,
-            sender=chat.owner,
-            is_from_person=bool(audience and chat.place),
+            session=chat["session"],
+            channel=name,
+            sender=sender,
+            is_from_person=bool(audience and chat.get("place")),
             audience=audience,
         )
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from corral.core.clock import mono_s, wall_ms
 from corral.runner.follow.labels import rules
-from corral.runner.follow.labels.rules import Findings, LabelRecord, Mark, Reading
+from corral.runner.follow.labels.rules import Findings, LabelRecord, LabelRequest, Mark, Reading
 from corral.runner.follow.poll_main import START_MAX_S, TIMEOUT_S, describe_failure
 from corral.runner.follow.poll_messages import (
     LabelRequest,

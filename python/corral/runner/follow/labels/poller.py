@@ -14,7 +14,7 @@ from corral.core.ids import hex_id
 from corral.core.wire.issues import LabelEvent
 from corral.core.wire.run_facts import RunFacts
 from corral.runner.follow.labels import rules
-from corral.runner.follow.labels.rules import Event, Findings, LabelRecord
+from corral.runner.follow.labels.rules import Event, Findings, LabelRecord, LabelRequest
 from corral.runner.follow.poll_failures import PollFailures
 from corral.runner.follow.poll_messages import (
     LabelRequest,

@@ -16,7 +16,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from corral.core.wire.issues import NUMBERS_MAX, LabelKind
+from corral.runner.follow.poll_messages import PollRequest
 from corral.runner.forge.setup.writer_access import REMEDY
+from corral.runner.protocol.forge_route import ForgeRoute
 
 _LISTED_MAX: Final = 200
 
@@ -63,6 +65,17 @@ class Findings:
     time: str = ""  # empty if it has not got the list
     listed: Sequence[int] = ()  # the open issues with the label
     readings: Sequence[Reading] = ()
+
+
+class LabelRequest(NamedTuple):
+    """The instructions for one poll of labelled issues. `poll` has no targets."""
+
+    poll: PollRequest
+    record: LabelRecord
+
+    @property
+    def route(self) -> ForgeRoute:
+        return self.poll.route
 
 
 class Event(NamedTuple):
