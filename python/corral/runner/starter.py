@@ -45,8 +45,8 @@ from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun, reply_at_once
 from corral.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
 from corral.runner.spending.sources import Countings
-from corral.runner.storage import records
-from corral.runner.storage.directories import Channel, DamagedRecordError, TurnFiles, remove_tree
+from corral.runner.storage.directories import Channel, TurnFiles, remove_tree
+from corral.runner.storage.limits import find_damage
 from corral.runner.supervision import reboots
 from corral.runner.supervision.cgroup import CgroupRoot
 from corral.runner.supervision.launcher import Launcher
@@ -416,20 +416,11 @@ class Starter:
         return Started(TamqRun(plan, request, on_over), record)
 
     def _check_records(self, plan: Plan | None, request: PrepareRequest) -> None:
-        """Refuse a request whose limits cannot be read. A query or correction starts no turn."""
-        is_for_agent = isinstance(plan, ExecPlan | AcpPlan) and request.approval != STEER_ID
-        if not (self._channels and is_for_agent):
-            return
-        channel = Channel(self._channels, request.session, f"{self._agent}.{request.source}")
-        try:
-            channel.check_records(*records.LIMITS)
-            channel.find_place(request.origin.place).check_records(*records.LIMITS)
-            if not request.order.clears:
-                channel.check_records(*records.LIMITS_OF_SESSION)
-            if self._homes:
-                self._homes.check_names(channel, request)
-        except DamagedRecordError as error:
-            raise RefusedError(str(error)) from None
+        if self._channels and isinstance(plan, ExecPlan | AcpPlan):
+            channel = Channel(self._channels, request.session, f"{self._agent}.{request.source}")
+            check_homes = self._homes.check_names if self._homes else None
+            if reason := find_damage(channel, request, check_homes):
+                raise RefusedError(reason)
 
     def _admit_follow_up(self, request: PrepareRequest) -> str | None:
         """Return a follow-up's home, or None if it must not run. Any other request gets ""."""

@@ -341,7 +341,7 @@ async def test_a_push_that_no_message_follows_gets_its_own(runner, lookups):
 async def test_an_unknown_result_is_read_from_the_server(runner, route, tmp_path):
     with GitHubMock(tmp_path / "forge") as forge:
         route |= {name: getattr(forge, name) for name in ("kind", "url", "repository", "token")}
-        route["variable"] = "GH_TOKEN"
+        route |= {"variable": "GH_TOKEN", "secrets": []}
         intent = INTENT._replace(commit=forge.add_commit(BRANCH))
         forge.pulls.append(MockPull(1, BRANCH, "main", "A title", ""))
         push(runner, intent)

@@ -15,11 +15,7 @@ from corral.core.clock import mono_s, wall_ms
 from corral.runner.follow.labels import rules
 from corral.runner.follow.labels.rules import Findings, LabelRecord, LabelRequest, Mark, Reading
 from corral.runner.follow.poll_main import START_MAX_S, TIMEOUT_S, describe_failure
-from corral.runner.follow.poll_messages import (
-    LabelRequest,
-    PollRequest,
-    PollResult,
-)
+from corral.runner.follow.poll_messages import PollRequest, PollResult
 from corral.runner.follow.quotas import update_quotas
 from corral.runner.forge.api.base import Forge, format_time
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors

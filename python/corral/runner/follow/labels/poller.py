@@ -16,11 +16,7 @@ from corral.core.wire.run_facts import RunFacts
 from corral.runner.follow.labels import rules
 from corral.runner.follow.labels.rules import Event, Findings, LabelRecord, LabelRequest
 from corral.runner.follow.poll_failures import PollFailures
-from corral.runner.follow.poll_messages import (
-    LabelRequest,
-    PollRequest,
-    PollResult,
-)
+from corral.runner.follow.poll_messages import PollRequest, PollResult
 from corral.runner.follow.poller import (
     CHILD_TIMEOUT_S,
     CUT_SHORT_INTERVAL_S,
