@@ -54,18 +54,6 @@ class Board:
         self.waiting.pop((seen.source, seen.in_reply_to), None)
         return True
 
-    def expect_again(self, held: Seen) -> None:
-        """Expect another outbox entry for a held turn, after an operator acts on it."""
-        has_later_entry = any(
-            seen.turn_id == held.turn_id and seen.added_ms >= held.added_ms and seen is not held
-            for seen in self.seen.values()
-        )
-        if has_later_entry:
-            return
-        for sent in self.sent:
-            if sent.source == held.source and sent.entry_id == held.in_reply_to:
-                self.waiting[sent.source, sent.entry_id] = sent
-
     def held(self, source: str) -> int:
         """Count a source's turns whose latest outbox entry is a `held` notice."""
         last_outcomes = {}

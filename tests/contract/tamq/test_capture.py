@@ -11,7 +11,7 @@ import pytest
 
 from corral.core.ids import hex_id
 from corral.local.servers.wait import until_true
-from corral.tamq.cli.replay import LINE_MAX_BYTES, read_lines, replay, request_of
+from corral.tamq.cli.replay import LINE_MAX_BYTES, _parse, read_lines, replay
 from corral.tamq.daemon.capture import Capture
 from corral.tamq.errors import (
     AmbiguousEndpointError,
@@ -26,6 +26,12 @@ SEND: dict[str, Any] = {
     "op": "send", "sender_repo": "local", "target_repo": "shop", "body": "secret words",
     "metadata": {"a": "secret"},
 }  # fmt: skip
+
+
+def request_of(line: bytes) -> dict[str, object] | None:
+    """Return a line's `send` request, or None if it has no message. `InvalidRequestError`."""
+    message = _parse(line)
+    return None if message is None else message.request()
 
 
 def lines(folder: Path) -> list[dict[str, Any]]:

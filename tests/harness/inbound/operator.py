@@ -7,6 +7,7 @@ from contextlib import suppress
 from corral.core.errors import UnavailableError
 from corral.demo.checker.evidence import Seen
 from corral.demo.deployment import Deployment
+from corral.demo.workload import Board
 from corral.local.servers import wait
 
 PACE_S = 0.2
@@ -55,7 +56,7 @@ class Operator:
             self.abandoned.append(seen.turn_id)
         else:
             return
-        self.deployment.board.expect_again(seen)
+        expect_again(self.deployment.board, seen)
 
         async def said() -> bool:
             """Whether it is done or too late. The notice can precede the ledger's `held` state."""
@@ -69,3 +70,16 @@ class Operator:
 
         with suppress(wait.WaitTimeoutError):
             await wait.until_async(said, ANSWER_TIMEOUT_S, f"the daemon to {decision} a turn")
+
+
+def expect_again(board: Board, held: Seen) -> None:
+    """Expect another outbox entry for a held turn, after an operator acts on it."""
+    has_later_entry = any(
+        seen.turn_id == held.turn_id and seen.added_ms >= held.added_ms and seen is not held
+        for seen in board.seen.values()
+    )
+    if has_later_entry:
+        return
+    for sent in board.sent:
+        if sent.source == held.source and sent.entry_id == held.in_reply_to:
+            board.waiting[sent.source, sent.entry_id] = sent

@@ -15,14 +15,13 @@ from pathlib import Path
 from typing import Any
 
 from corral.demo.checker.inbound import Summary, reconcile
-from corral.demo.checker.kills import count_hit_runs
 from corral.demo.checker.rules import Report
 from corral.demo.deployment import Deployment
 from corral.demo.plan import Mix, Planned, Planner
 from corral.demo.report import html_data
 from corral.demo.report.html_page import Hop, Lane, Message
 from corral.demo.scenarios.collect import collect, keep
-from corral.demo.scenarios.faults import Fault, inject, resume_all
+from corral.demo.scenarios.faults import Fault, inject
 from corral.demo.workload import send_all
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Launch, Options
@@ -31,6 +30,8 @@ from tests.contract.proxy import Cut, Proxy
 from tests.harness.armed import read_hits
 from tests.harness.fork_server import shared_server
 from tests.harness.inbound.operator import Operator
+from tests.harness.pauses import resume_all
+from tests.vm.programs.hits import count_hit_runs
 
 QUIET_TIMEOUT_S = 25.0
 HIT_TIMEOUT_S = 20.0

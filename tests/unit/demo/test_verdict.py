@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from corral.demo.checker.evidence import Binding, Effect, Evidence, Happening, Sent
-from corral.demo.checker.kills import count_hit_runs
 from corral.demo.main import RunEvidence, Settings, _check_evidence
 from corral.demo.report.html_page import render
 from corral.local.servers.supervisor import Event, Supervisor
 from tests.unit.demo.checker import test_mentions, test_wakes
+from tests.vm.programs.hits import count_hit_runs
 
 HIT = Event(1, "bridge", "killed", in_flight=2)
 

@@ -21,7 +21,6 @@ from pydantic import TypeAdapter
 
 from corral.bridge.domain import State
 from corral.demo.checker.evidence import Evidence, Happening, Leftovers
-from corral.demo.checker.kills import count_hit_runs
 from corral.demo.checker.mentions import (
     Mention,
     MentionEvidence,
@@ -31,6 +30,7 @@ from corral.demo.checker.mentions import (
 )
 from corral.gateway.domain import ENDED
 from tests.vm.programs import mentions, place, record
+from tests.vm.programs.hits import count_hit_runs
 from tests.vm.programs.judge import EVIDENCE
 
 KEPT: Final = record.FOLDER / "mentions.json"

@@ -20,9 +20,9 @@ from corral.demo.checker.evidence import (
     TurnRow,
 )
 from corral.demo.checker.inbound import reconcile
-from corral.demo.checker.kills import count_hit_runs
 from corral.demo.checker.ledger import copy_ledger, read_ledger
 from tests.vm.programs import place, record
+from tests.vm.programs.hits import count_hit_runs
 from tests.vm.programs.rest import left
 
 COPY = record.FOLDER / "copy"

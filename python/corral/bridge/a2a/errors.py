@@ -85,9 +85,3 @@ def classify_status(status: int) -> Fault:
 def body_decides(status: int) -> bool:
     """Whether a JSON-RPC response in the body takes precedence over this HTTP status."""
     return status < 500 and status not in {401, 403, 408, 429}
-
-
-def known_codes() -> tuple[str, ...]:
-    """List the codes that JSON-RPC errors map to, for the documentation."""
-    names = (name for _, name in _RPC.values())
-    return (*(f"a2a_rpc_{name}" for name in names), FULL_CODE, "a2a_rpc_other")

@@ -44,10 +44,3 @@ async def inject(supervisor: Supervisor, fault: Fault, start_s: float) -> None:
             supervisor.kill(name, "stalled")
         else:
             supervisor.resume(name)
-
-
-def resume_all(supervisor: Supervisor) -> None:
-    """Resume every paused process."""
-    for name, service in supervisor.services.items():
-        if service.paused and service.running:
-            supervisor.resume(name)

@@ -19,7 +19,7 @@ Words before the first keyword, such as a mention, are ignored.
 | `http STATUS` | responds with that HTTP status, having done nothing |
 | `deaf` | does the work, and closes the connection without a response |
 | `hang` | does the work, and never responds |
-| `garbage KIND` | does the work, and sends an invalid response (`GARBAGE`) |
+| `garbage KIND` | does the work, and sends an invalid response (see `garbage`) |
 """
 
 import base64
@@ -27,17 +27,6 @@ import json
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-GARBAGE: Final = (
-    "html",
-    "half",
-    "huge",
-    "wrong-id",
-    "wrong-task",
-    "list",
-    "no-state",
-    "deep",
-    "nul",
-)
 _NUMBERS: Final = {"after": 1, "progress": 2, "block": 1, "refuse": 1, "http": 1}
 WORDS: Final = frozenset(
     {
@@ -192,7 +181,7 @@ def _state(name: str, *, old: bool) -> str:
 
 
 def garbage(kind: str, request_id: object, task: dict[str, Any], *, old: bool) -> bytes:
-    """Return the invalid response named `kind` in `GARBAGE`."""
+    """Return the invalid response of this kind."""
 
     def answer(shown: object, ident: object = request_id) -> bytes:
         result = shown if old else {"task": shown}

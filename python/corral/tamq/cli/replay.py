@@ -117,12 +117,6 @@ def _send(message: _Message, ask: Ask, endpoint: str | None, occurrence: int) ->
         raise
 
 
-def request_of(line: bytes) -> dict[str, object] | None:
-    """Return a line's `send` request, or None if it has no message. `InvalidRequestError`."""
-    message = _parse(line)
-    return None if message is None else message.request()
-
-
 def _parse(line: bytes) -> _Message | None:
     """Return a line's message, or None if the line is to be skipped."""
     if len(line) > LINE_MAX_BYTES:

@@ -11,10 +11,11 @@ from typing import IO
 
 import pytest
 
-from corral.demo.scenarios.faults import Fault, inject, resume_all
+from corral.demo.scenarios.faults import Fault, inject
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
 from corral.local.stack.topology import base_environment
+from tests.harness.pauses import resume_all
 
 pytestmark = pytest.mark.suite("ci")
 
