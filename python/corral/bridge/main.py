@@ -1,7 +1,7 @@
 """Command line of `a2a-bridge`. docs/reference/errors.md lists the exit codes."""
 
 import sys
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 import click
 
@@ -26,16 +26,6 @@ from corral.core.cli import (
 )
 from corral.core.diagnosis.queries import add_query_commands
 from corral.core.imports import hide_ca_bundle
-
-if TYPE_CHECKING:
-    from corral.bridge.settings import BridgeSettings
-
-
-def _load_settings() -> BridgeSettings:
-    from corral.bridge.settings import BridgeSettings
-    from corral.core.settings import load
-
-    return load(BridgeSettings)
 
 
 class BridgeGroup(ProgramGroup):
@@ -82,7 +72,7 @@ def run(log_level: str, database_timeout: float | None = None) -> None:
     with hide_ca_bundle():
         from corral.bridge.service import Bridge
 
-    asyncio.run(Bridge(_load_settings(), database_timeout_s=database_timeout).run())
+    asyncio.run(Bridge(jobs.load_settings(), database_timeout_s=database_timeout).run())
 
 
 @cli.command("check-config")
@@ -101,7 +91,7 @@ def check_config(output: Output) -> None:
     from corral.bridge.a2a.agents import HttpAgents
     from corral.bridge.appservice import registration
 
-    settings = _load_settings()
+    settings = jobs.load_settings()
     if not settings.has_accounts:
         registration.build_document(registration.from_settings(settings))
     HttpAgents(worker_options.agent_targets(settings))
@@ -121,7 +111,7 @@ def show_registration() -> None:
     """
     from corral.bridge.appservice import registration
 
-    click.echo(registration.serialise(registration.from_settings(_load_settings())), nl=False)
+    click.echo(registration.serialise(registration.from_settings(jobs.load_settings())), nl=False)
 
 
 @cli.command()
@@ -143,7 +133,7 @@ def status(output: Output) -> int:
     from corral.bridge.doctor.status import read_status
     from corral.core.diagnosis import findings
 
-    health, counts = asyncio.run(read_status(_load_settings()))
+    health, counts = asyncio.run(read_status(jobs.load_settings()))
     return findings.show(output, health, **counts)
 
 
@@ -166,7 +156,7 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     from corral.bridge.doctor.collect import diagnose
     from corral.core.diagnosis import findings
 
-    return findings.show(output, asyncio.run(diagnose(_load_settings(), rooms)))
+    return findings.show(output, asyncio.run(diagnose(jobs.load_settings(), rooms)))
 
 
 for _command in (

@@ -1,4 +1,4 @@
-"""Read an agent's JSON, in which any value may have an unexpected type."""
+"""Read another program's JSON, in which any value may have an unexpected type."""
 
 import json
 from collections.abc import Mapping
@@ -9,7 +9,7 @@ def as_object(value: object) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def parse_object(text: str) -> dict[str, Any]:
+def parse_object(text: str | bytes) -> dict[str, Any]:
     try:
         return as_object(json.loads(text))
     except ValueError, RecursionError:

@@ -16,8 +16,8 @@ from corral.bridge.ledger.operators.room_names import REFRESH_WAIT_S, SQL
 from corral.bridge.matrix.directory import MAX_AGE_S, Room, RoomDirectory
 from corral.bridge.matrix.fields import as_id, as_list
 from corral.bridge.ports import Limited, Problem
-from corral.core.http.probe import parse_object
 from corral.core.http.server import BodyReader, HttpLimits
+from corral.core.shapes import parse_object
 
 BODY_MAX_BYTES: Final = 128 * 1024  # enough for the longest listing
 CONCURRENCY: Final = 4  # rooms that are read at once

@@ -5,7 +5,6 @@ redirects. Response size is limited, and errors keep the delay that a 429 asks f
 """
 
 import contextlib
-import json
 import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -18,7 +17,9 @@ from mautrix.errors import MatrixConnectionError, MatrixRequestError
 from yarl import URL
 
 from corral.bridge.matrix.fields import as_dict, as_text
+from corral.core import codec
 from corral.core.http.client import find_cause
+from corral.core.shapes import parse_object
 
 RESPONSE_MAX_BYTES: Final = 32 * 1024 * 1024
 RETRY_AFTER_DEFAULT_MS: Final = 1_000
@@ -174,8 +175,8 @@ class _Transport:
             status, raw = await send()
         if url.name == "state":  # a room's full state is the only response that is an array
             raw = b'{"chunk":%b}' % raw
-        body = _parse_object(raw)
-        if body is None:
+        body = codec.parse(raw)
+        if not isinstance(body, dict):
             raise BadResponseError("not a JSON object")
         yield _Response(status, body)
 
@@ -183,7 +184,7 @@ class _Transport:
 async def _raise_for_status(response: ClientResponse) -> None:
     if 200 <= response.status < 300:
         return
-    fields = _parse_object(await _read_limited(response, RESPONSE_MAX_BYTES)) or {}
+    fields = parse_object(await _read_limited(response, RESPONSE_MAX_BYTES))
     errcode = fields.get("errcode")
     said = fields.get("error")
     delay_ms = _retry_after_ms(fields, response.headers.get("Retry-After"))
@@ -217,14 +218,6 @@ async def _read_limited(response: ClientResponse, max_bytes: int) -> bytes:
             raise BadResponseError("too long")
         parts.append(part)
     return b"".join(parts)
-
-
-def _parse_object(raw: bytes) -> dict[str, Any] | None:
-    try:
-        answer = json.loads(raw)
-    except ValueError, RecursionError:
-        return None
-    return answer if isinstance(answer, dict) else None
 
 
 def _retry_after_ms(fields: dict[str, Any], header: str | None) -> int | None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from corral.core import codec
 from corral.core.cli import Output, defer_garbage_collection, json_option
 from corral.core.errors import UsageError
 
@@ -34,7 +35,7 @@ def add_query_commands(cli: click.Group, list_requests: Lister, *read_only: str)
     def requests(output: Output, text: str) -> None:
         from corral.core.diagnosis.listing import Query
 
-        response = list_requests(Query.parse(_parse_json(text)))
+        response = list_requests(Query.parse(codec.parse(text)))
         output.show(response, json.dumps(response))
 
     @cli.command(hidden=True)
@@ -42,7 +43,7 @@ def add_query_commands(cli: click.Group, list_requests: Lister, *read_only: str)
     def query() -> None:
         defer_garbage_collection()
         for line in sys.stdin:
-            click.echo(_run_command(cli, allowed, _parse_json(line)))
+            click.echo(_run_command(cli, allowed, codec.parse(line)))
 
 
 def _run_command(cli: click.Group, allowed: Sequence[list[str]], words: Any) -> str:
@@ -59,10 +60,3 @@ def _is_allowed(words: object, allowed: Sequence[list[str]]) -> bool:
     if not isinstance(words, list):
         return False
     return any(words[: len(command)] == command for command in allowed)
-
-
-def _parse_json(text: str) -> Any:
-    try:
-        return json.loads(text)
-    except ValueError, RecursionError:
-        return None

@@ -9,6 +9,7 @@ from yarl import URL
 
 from corral.core.http import probe
 from corral.core.http.proxies import CERTIFICATE_HINT, ProxyUrlError, find_proxy
+from corral.core.shapes import parse_object
 
 _PROXY_HINT: Final = "check HTTPS_PROXY and HTTP_PROXY, or add the host to NO_PROXY"
 
@@ -67,7 +68,7 @@ async def fetch_probe(url: str, token: str) -> probe.Probe:
             open_session(aiohttp.ClientTimeout(total=probe.TIMEOUT_S)) as http,
             http.get(url, headers=headers, allow_redirects=False) as response,
         ):
-            return probe.Probe(response.status, probe.parse_object(await response.read()))
+            return probe.Probe(response.status, parse_object(await response.read()))
     except (aiohttp.ClientError, TimeoutError, ValueError) as error:
         cause = find_cause(error)
         return probe.Probe(error=cause.text if cause else type(error).__name__)

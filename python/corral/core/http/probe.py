@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from corral.core.shapes import parse_object
+
 TIMEOUT_S: Final = 5.0
 BODY_MAX_BYTES: Final = 64 * 1024
 
@@ -71,11 +73,3 @@ def _connect_unverified(host: str, port: int, timeout_s: float) -> ssl.SSLSocket
     context.verify_mode = ssl.CERT_NONE
     with socket.create_connection((host, port), timeout_s) as plain:
         return context.wrap_socket(plain, server_hostname=host)
-
-
-def parse_object(body: bytes) -> Mapping[str, Any]:
-    try:
-        parsed = json.loads(body)
-    except ValueError, RecursionError:
-        return {}
-    return parsed if isinstance(parsed, dict) else {}

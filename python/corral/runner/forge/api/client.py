@@ -14,7 +14,7 @@ from yarl import URL
 from corral.core.clock import mono_s
 from corral.core.errors import UnavailableError
 from corral.core.http.client import find_cause
-from corral.core.http.probe import parse_object
+from corral.core.shapes import parse_object
 from corral.core.text import printable
 from corral.runner.forge.api import rate_limits
 from corral.runner.forge.api.rate_limits import RateLimit
