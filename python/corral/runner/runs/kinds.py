@@ -4,8 +4,7 @@ from corral.runner.runs.acp_run import AcpRun
 from corral.runner.runs.diff_run import DiffRun
 from corral.runner.runs.exec_run import EchoRun, ExecRun
 from corral.runner.runs.handoff_run import HandoffRun
-from corral.runner.runs.issues_run import IssuesRun
-from corral.runner.runs.pulls_run import PullsRun
+from corral.runner.runs.report_run import ReportRun
 from corral.runner.runs.steering_run import SteeringRun
 from corral.runner.runs.voice_run import VoiceRun
 from corral.runner.runs.wake import TamqRun
@@ -21,6 +20,5 @@ Run = (
     | DiffRun
     | WorkRun
     | HandoffRun
-    | PullsRun
-    | IssuesRun
+    | ReportRun
 )
