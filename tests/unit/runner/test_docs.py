@@ -33,10 +33,10 @@ def rows(page: str, heading: str) -> dict[str, str]:
 
 
 def test_operations_and_events(page: str) -> None:
-    assert set(rows(page, "`op`")) == set(protocol._OPS.values())
-    assert set(rows(page, "`ev`")) == set(protocol._EVENTS.values())
-    assert len(get_args(Request)) == len(protocol._OPS)
-    assert set(get_args(Event)) == set(protocol._EVENTS)
+    assert set(rows(page, "`op`")) == set(protocol._OPS)
+    assert set(rows(page, "`ev`")) == set(protocol._EVENTS)
+    assert set(get_args(Request)) == set(protocol._OPS.values())
+    assert set(get_args(Event)) == set(protocol._EVENTS.values())
 
 
 def test_the_keys_of_a_prepare(page: str) -> None:
