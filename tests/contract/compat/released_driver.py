@@ -10,9 +10,10 @@ import random
 import sys
 from pathlib import Path
 
+from corral.runner.spending.account import Account
+
 from corral.bridge.ledger.database import Target
 from corral.local.servers.wait import until_async
-from corral.runner.spending.account import Account
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT, InProcessBridge
 from tests.contract.bridge.ledger.issue_night import DUE, EXPIRE, OPEN, Runner
 

@@ -20,6 +20,7 @@ from corral.local.servers.matrix_client import shown
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
 from tests import suites
+from tests.contract.agents import SCRIPTED_AGENT
 from tests.contract.compat.releases import (
     MIGRATIONS,
     NEWEST,
@@ -221,7 +222,8 @@ async def approve(shell, question):
 def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
     ready_to_start()
     base, old, new = open_shells(release, reachable)
-    (program,) = Path(release).glob("corral/local/*/acp_scripted.py")
+    # Up to 0.10, the scripted agent was a part of the release.
+    program = next(Path(release).glob("corral/local/*/acp_scripted.py"), SCRIPTED_AGENT)
     agent = (sys.executable, str(program), str(reachable))
     with old.up("--bridge", "--acp", "--", *agent) as process:
         question = asyncio.run(leave_approval(old, base))
