@@ -92,6 +92,7 @@ def start_host(folder, seed, *additions, change=""):
 def guest(tmp_path_factory, session_seed):
     folder = tmp_path_factory.mktemp("readme")
     with start_host(folder, session_seed, HERE / "readme-unisolated.nix") as guest:
+        guest.run(f"cd /srv; {unpushed_work.CREATE_PROJECT}; chmod -R a+w .")
         yield guest
 
 
@@ -122,7 +123,6 @@ def test_one_message_becomes_a_pushed_branch_overnight(guest):
         guest.run(cure)
         guest.query(DUE)
 
-    guest.run(f"cd /srv; {unpushed_work.CREATE_PROJECT}; chmod -R a+w .")
     guest.use_phone(f"--no-wait smith {compose_task()}")
     finish_step("write", "date -d 1hour +%s >/run/usage-limit")
     skip_wait("rm /run/usage-limit")

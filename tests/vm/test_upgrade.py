@@ -22,7 +22,7 @@ from tests import suites
 from tests.contract.compat.releases import NEWEST, extract_release, list_since
 from tests.nix.render.places import OURS
 from tests.vm import container, timed_retry, unpushed_work
-from tests.vm.build import PYTHON
+from tests.vm.build import PYTHON, PYTHON_HOME
 from tests.vm.image import HERE, PREFIX, ROOT
 from tests.vm.payload import SYSTEM_PROFILE, WRAPPER, File
 from tests.vm.scenario import NONE_YET, Scenario, prepared, render
@@ -41,6 +41,7 @@ HOSTS = {
 # What the host becomes, if it gets a setting that the release lacks.
 UPGRADED_HOSTS = HOSTS | {"0.6": HERE / "upgraded-continuing.nix"}
 OLD = "nix/store/00000000000000000000000000000000-corral-release"
+PYTHON_STUB = "tests/nix/shim/pkgs/python.nix"
 CERTIFICATE = "/var/lib/tls/certificate.pem"
 SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
 WAIT_S = 300
@@ -56,8 +57,10 @@ def render_release(release, folder, file=None):
     for part in ("tests/nix", "tests/vm", Path(unpushed_work.AGENT).parent):
         shutil.copytree(ROOT / part, folder / part, ignore=shutil.ignore_patterns("__pycache__"))
     (folder / "tests/__init__.py").touch()
+    # Releases up to 0.11 need the libraries of NixOS 26.05.
+    extract_release("0.11", folder, PYTHON_STUB)
     # The stub hashes no sources, so the latest release would get the store path of today's code.
-    stub = folder / "tests/nix/shim/pkgs/python.nix"
+    stub = folder / PYTHON_STUB
     stub.write_text(stub.read_text().replace("needs = map", 'needs = [ "release" ] ++ map'))
     host = render(folder / (file or HOSTS[release]).relative_to(ROOT), root=folder)
     install_release(host, folder / "python")
@@ -67,7 +70,10 @@ def render_release(release, folder, file=None):
 def install_release(host, source):
     """Point the host's programs to an environment with the release, and the image's libraries."""
     packages = f"lib/python{PYTHON}/site-packages"
-    texts = {"pyvenv.cfg": "home = /usr/bin\n", f"{packages}/pinned.pth": f"/{PREFIX}/{packages}\n"}
+    texts = {
+        "pyvenv.cfg": f"home = /{PYTHON_HOME}/bin\n",
+        f"{packages}/pinned.pth": f"/{PREFIX}/{packages}\n",
+    }
     for file in (source / "corral").rglob("*"):
         if file.is_file() and "__pycache__" not in file.parts:
             texts[f"{packages}/{file.relative_to(source)}"] = file.read_text()

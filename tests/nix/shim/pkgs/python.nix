@@ -82,7 +82,6 @@ let
     "pytest"
     "pyyaml"
     "ruff"
-    "setuptools" # for the releases in tests/vm/test_upgrade.py
   ] (_: "0");
   packages = lib.mapAttrs named (lib.mapAttrs (_: _: "0") changed // tools // versions)
   // {
