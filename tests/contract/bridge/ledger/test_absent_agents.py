@@ -360,10 +360,15 @@ async def test_a_cancellation_says_what_may_still_run(chat, warning, failure):
 async def test_a_slow_stop_is_confirmed_once_with_its_pushes_across_kills(chat, monkeypatch):
     views = [ports.TaskView("task-1", "c", ports.TaskState.CANCELED, cost_pending=True)]
     polls = []
+    is_polling = asyncio.Event()
 
     async def get(_agent, _task_id):
         polls.append(views[-1])
         return ports.Task(views[-1])
+
+    async def hang(_agent, _task_id):
+        is_polling.set()
+        await asyncio.Future()
 
     async def cancel(_agent, _task_id):
         chat.agent.get = get
@@ -383,8 +388,15 @@ async def test_a_slow_stop_is_confirmed_once_with_its_pushes_across_kills(chat, 
     (notice,) = chat.find_posts("may still run")
     assert notice["content"]["body"].count("may still run") == 1
 
+    # The restart cuts off a poll, whose claim holds until its lease ends.
+    chat.agent.get = hang
+    await chat.wait_for(is_polling.is_set, "a poll")
+    await chat.stop()
+    await chat.ledger.execute("UPDATE bridge_delegations SET cancel_due_at = now()")
+    chat.agent.get = get
+    polls.clear()
     await chat.start(**FAST)
-    await chat.wait_for(lambda: len(polls) > 2, "the polls")
+    await chat.wait_for(lambda: len(polls) > 1, "the polls")
     assert not chat.find_posts(cancellations.CONFIRMED)
     views.append(replace(views[0], cost_pending=False, failure=Failure(pushes="It has pushed.")))
     await chat.wait_for_row(SETTLED)
