@@ -311,7 +311,11 @@ def test_a_host_turns_isolate_on_and_keeps_its_conversations(tmp_path, session_s
             guest.ask_smith(f"sh echo word-of-{guest.person} | tee -a ~/shared >own; echo kept")
         assert "trust each other" in alice.run(doctor)
 
-        alice.upgrade(keeps_settings=True)
+        settings = json.loads(alice.run(READ_SETTINGS))
+        alice.upgrade(keeps_settings=False)
+        for name in ("scout", "smith"):
+            settings["agents"][name]["daily_cost_max"] = 100  # the default of an isolated agent
+        assert json.loads(alice.run(READ_SETTINGS)) == settings
         search = "sh echo $(cat own) $(grep -rhos 'word-of-[a-z]\\+' /var/lib | sort -u) only"
         for guest in (alice, bob):
             word = f"word-of-{guest.person}"
