@@ -251,6 +251,26 @@ class Project(_Model):
         description="A bash file, absolute or relative to `path`, that is sourced before the agent "
         "starts.",
     )
+    check: Annotated[
+        Text,
+        AfterValidator(str.strip),
+        Flag(
+            "--project-check",
+            "test each of its pull requests with this shell command, such as shop='uv run pytest'",
+            metavar="NAME=COMMAND",
+        ),
+    ] = Field(
+        default="",
+        description="A shell command that installs what it needs and tests the project. Corral "
+        "runs it on each pull request that it follows.",
+    )
+    check_timeout_s: int = Field(
+        default=1800,
+        ge=1,
+        le=86_400,
+        description="Time limit of a check, and of `environment_script` for an issue task or a "
+        "follow-up turn.",
+    )
     token_env: Annotated[
         EnvironmentName | None,
         Flag(
@@ -295,7 +315,7 @@ class Project(_Model):
 
     @model_validator(mode="after")
     def _check_clone_settings(self) -> Self:
-        for key in ("base_branch", "copy_ignored", "token_env"):
+        for key in ("base_branch", "copy_ignored", "check", "token_env"):
             if getattr(self, key) and self.checkout == "shared":
                 raise KeyPathError((key,), 'needs checkout = "clone"')
         if self.issue_label and not self.token_env:
