@@ -94,6 +94,33 @@ class Obstacle(StrEnum):
     NO_FORGE = "no_forge"  # the forge did not respond; likewise
 
 
+class PauseCause(StrEnum):
+    """A fault that waiting tasks share, in the order in which a start would meet them."""
+
+    NO_FORGE = "no_forge"  # it is down, or fails
+    TOKEN = "token"  # noqa: S105  the forge refuses it
+    NO_CLONE = "no_clone"  # one will be free when its task ends
+    CLONES_HELD = "clones_held"  # none will be free by itself
+    DISK = "disk"
+    CLONE_FAILED = "clone_failed"  # or its fetch
+    KILLED = "killed"  # the runner or the agent, again and again
+    AGENT = "agent"  # any other failure before the first work
+    PROVIDER_DOWN = "provider_down"
+    LIMIT = "limit"  # of rate or usage; it passes by itself
+    CREDIT = "credit"  # or a quota or a spend limit
+    KEY = "key"  # or the login
+
+    @property
+    def is_providers(self) -> bool:
+        """Whether the model's provider refuses or fails."""
+        return self in (self.PROVIDER_DOWN, self.LIMIT, self.CREDIT, self.KEY)
+
+    @property
+    def is_projects(self) -> bool:
+        """Whether the agent's other projects can go on."""
+        return self in (self.NO_FORGE, self.TOKEN, self.CLONE_FAILED)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
     """What a turn in a task's conversation came to. With an obstacle, the bridge words it."""

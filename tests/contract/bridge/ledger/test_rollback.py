@@ -121,6 +121,18 @@ async def test_an_issue_task_that_a_budget_has_paused(chat, backlog, totals, rol
     assert count_posts(seen, "Your issue task has ended.") == 1
 
 
+@kind("bridge/queue_pauses")
+async def test_issue_tasks_whose_queue_is_paused(chat, backlog, roll_back):
+    backlog.scripts = dict.fromkeys((1, 2), wire.Obstacle.NO_FORGE)
+    backlog.set_processes(1)
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, 2)
+    await chat.wait_for_post("Your issue tasks", DIRECT)
+    seen = await roll_back()
+    assert list_started(seen) == [1, 2]
+    assert count_posts(seen, "All 2 issue tasks have ended") == 1
+
+
 @kind("bridge/pull_checks")
 async def test_a_summary_that_waits_for_the_forge(chat, backlog, roll_back):
     async def lose_task(_agent, _task_id):

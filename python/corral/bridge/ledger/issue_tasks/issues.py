@@ -81,6 +81,11 @@ class IssueTask:
         return cls(**{column.name: row[column.name] for column in fields(cls)})
 
     @property
+    def has_never_worked(self) -> bool:
+        """Whether it waits, and neither it nor a task that it continues has done any work."""
+        return self.state == IssueTaskState.WAITING and not self.continues
+
+    @property
     def is_paused(self) -> bool:
         """Whether a budget has stopped its last start. Its job may still be posting that."""
         if not (self.own_wait and self.paused_at and self.started_at):

@@ -24,7 +24,7 @@ CREATE TABLE bridge_issues (
     continues    boolean     NOT NULL,  -- that conversation is a stopped task's, or this one was paused
 
     state        text        NOT NULL DEFAULT 'waiting' CHECK (state IN ('waiting', 'running', 'ended')),
-    wait_cause   text,  -- budget, no_clone or no_forge; NULL: it waits for its turn
+    wait_cause   text,  -- budget, or its queue's pause's cause; NULL: it waits for its turn
     due_at       timestamptz NOT NULL DEFAULT statement_timestamp(),  -- for the next start
     starts       integer     NOT NULL DEFAULT 0,  -- all but the last were paused, or called no model
     job_id       text,  -- of the last start before any pause; names it in bridge_task_costs
@@ -44,12 +44,36 @@ CREATE TABLE bridge_issues (
     own_wait_until timestamptz,  -- when that is expected to pass
     paused_at      timestamptz,  -- the last time; if set, each start goes on with work that was begun
 
+    -- Its starts that did no work; see corral/bridge/issues/pause_rules.py
+    worked_at      timestamptz,  -- when its last start first showed work
+    setback        text,  -- why its last start did none: a `queue_pauses.Setback`, as JSON
+    last_cause     text,  -- of the last setback that was settled
+    last_failed_at timestamptz,
+    strikes        integer NOT NULL DEFAULT 0,  -- the signs that this cause is its own
+
     CHECK ((state = 'ended') = (ended_at IS NOT NULL AND reason IS NOT NULL))
 );
 CREATE UNIQUE INDEX bridge_issues_open ON bridge_issues (ghost, repository, number)
     WHERE state <> 'ended';
 CREATE INDEX bridge_issues_unsummarised ON bridge_issues (state, due_at) WHERE NOT summarised;
 CREATE INDEX bridge_issues_by_room ON bridge_issues (room_id, seq);
+
+-- A shared fault, for which the waiting tasks of an agent or of one of its projects do not start.
+CREATE TABLE bridge_queue_pauses (
+    pause_id  text        PRIMARY KEY,  -- derived from the start that first met it
+    ghost     text        NOT NULL,
+    project   text,  -- NULL: all of them
+    cause     text        NOT NULL,  -- a `core.wire.issues.PauseCause`; the latest
+    detail    text        NOT NULL,  -- the runner's sentence
+    holders   text[]      NOT NULL,  -- the tasks whose clones cannot make room
+    since     timestamptz NOT NULL DEFAULT statement_timestamp(),
+    resets_at timestamptz,  -- if the provider has stated that
+    due_at    timestamptz NOT NULL,  -- when one task tries again
+    met_by    text[]      NOT NULL,  -- the tasks that have failed to start
+    tries     integer     NOT NULL,  -- failed starts with this cause, for the backoff
+    told      text[]      NOT NULL DEFAULT '{}'  -- each cause and chat that has had its notice
+);
+CREATE UNIQUE INDEX bridge_queue_pauses_scope ON bridge_queue_pauses (ghost, coalesce(project, ''));
 
 -- An older bridge knows neither origin; see bridge_retire_follow_up. It finishes a turn that was
 -- sent. A task whose job it drops waits again, and starts after the next upgrade.

@@ -1,0 +1,57 @@
+"""The pauses of the issue queue: each is a fault that an agent's or a project's tasks share.
+
+This module only stores and reads them. `issues.pause_rules` decides, and `pause_texts` words them.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, fields
+from datetime import datetime
+from typing import Any, Final
+
+from corral.bridge.connection import Connection
+from corral.bridge.ledger.issue_tasks.issues import IssueTask
+from corral.core.sqlfiles import load_sql
+from corral.core.wire.issues import PauseCause
+
+SQL: Final = load_sql("corral.bridge", "sql/queue_pauses.sql")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueuePause:
+    """A row of `bridge_queue_pauses`. It ends when a task works, or when none is left to wait."""
+
+    pause_id: str
+    ghost: str
+    project: str | None  # None: all of the agent's
+    cause: PauseCause
+    detail: str  # the runner's sentence, as plain text; may be empty
+    holders: list[str]  # the ids of the tasks whose clones cannot make room
+    since: datetime
+    resets_at: datetime | None
+    due_at: datetime  # when one task tries again
+    met_by: list[str]
+    tries: int
+    told: list[str]
+
+    @classmethod
+    def of(cls, row: Any) -> QueuePause:
+        values = {column.name: row[column.name] for column in fields(cls)}
+        return cls(**values | {"cause": read_cause(row["cause"])})
+
+    def covers(self, task: IssueTask) -> bool:
+        return task.ghost == self.ghost and self.project in (None, task.project)
+
+
+def read_cause(value: str) -> PauseCause:
+    """A cause that only a later release knows counts as the agent's."""
+    return PauseCause(value) if value in PauseCause else PauseCause.AGENT
+
+
+async def list_pauses(connection: Connection, ghost: str | None = None) -> list[QueuePause]:
+    """Return the pauses of one agent or of all. A project's come before its agent's."""
+    return list(map(QueuePause.of, await connection.fetch(SQL["list"], ghost)))
+
+
+def find_pause(pauses: Iterable[QueuePause], task: IssueTask) -> QueuePause | None:
+    """Return the pause that a start of this task would meet first."""
+    return next((pause for pause in pauses if pause.covers(task)), None)
