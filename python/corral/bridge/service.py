@@ -40,6 +40,7 @@ from corral.bridge.intake.timed_retries import admit_retry, read_request
 from corral.bridge.issues.label_owners import LabelOwners
 from corral.bridge.issues.pull_search import PullChecker
 from corral.bridge.issues.scheduler import IssueScheduler
+from corral.bridge.issues.terms import TermsReader
 from corral.bridge.ledger import restores
 from corral.bridge.ledger.database import (
     Ledger,
@@ -405,6 +406,7 @@ class Bridge:
             resolve_room=functools.partial(resolve_room, rooms, directory),
             refusal=refusal,
             plain_direct_chats=settings.plain_direct_chats,
+            terms=TermsReader(Queries(ledger, agents, AgentCards(agents)), directory),
         )
         watcher = LateWatcher(ledger, agents, settings.limits, refusal, self.counts, owners)
         # A guess from the settings. The watcher fetches the cards of these agents at once.

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from corral.core.text import fit_code_span, join_paragraphs
-from corral.core.wire.issues import Entry, IssueState
+from corral.core.wire.issues import Entry, IssueState, Model
 
 _NOTHING: Final = "No issue was taken"
 STOPPED: Final = f"{_NOTHING}, because you stopped this command."
@@ -58,7 +58,13 @@ def format_taken(entry: Entry, *, continues: bool) -> str:
     return " ".join(words)
 
 
-def format_reply(project: str, taken: Sequence[str], refused: Mapping[str, Sequence[int]]) -> str:
+def name_model(model: Model) -> str:
+    return f"`{fit_code_span(model.name)}`" if model.name else "the agent's default"
+
+
+def format_reply(
+    project: str, taken: Sequence[str], refused: Mapping[str, Sequence[int]], model: Model
+) -> str:
     """`taken` has the lines of `format_taken`, and `refused` the numbers for each reason."""
     paragraphs = []
     if taken:
@@ -69,5 +75,5 @@ def format_reply(project: str, taken: Sequence[str], refused: Mapping[str, Seque
             lines += (f"- #{number}: {reason}." for number in numbers)
         paragraphs.append("\n".join(lines))
     if taken:
-        paragraphs.append(_FOOTER)
+        paragraphs.append(f"Model: {name_model(model)}. {_FOOTER}")
     return join_paragraphs(*paragraphs)

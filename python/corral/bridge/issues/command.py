@@ -132,7 +132,7 @@ class IssueCommand:
         return issue_replies.SILENT
 
     async def _wait_for_project(self, row: Row, key: str) -> Row:
-        """Return the chat's conversation, once an earlier `!project` has taken effect."""
+        """Return the chat's conversation, once an earlier `!project` or `!model` has run."""
         while True:
             conversation: Row = await self.queries.ledger.fetchrow(
                 SQL["conversation"], key, row["ghost"], row["created_at"]
@@ -196,7 +196,7 @@ async def _accept_issues(
         else:
             continues = verdict is Acceptance.CONTINUED
             taken.append(issue_replies.format_taken(entry, continues=continues))
-    return issue_replies.format_reply(report.project, taken, refused)
+    return issue_replies.format_reply(report.project, taken, refused, report.model)
 
 
 def _build_request(row: Row, report: Report, entry: Entry, instructions: str) -> IssueRequest:
@@ -214,6 +214,7 @@ def _build_request(row: Row, report: Report, entry: Entry, instructions: str) ->
         digest=entry.digest,
         handed_over_s=report.forge_time_s,
         instructions=instructions,
+        model=report.model,
     )
 
 

@@ -15,7 +15,7 @@ from corral.bridge.ledger.schedules import store
 from corral.bridge.ports import LateTask
 from corral.core import logs
 from corral.core.crashpoints import crashpoint, register
-from corral.core.wire.issues import LabelEvent, LabelKind
+from corral.core.wire.issues import DEFAULT_MODEL, LabelEvent, LabelKind, Model
 
 WRITTEN: Final = register("labels.event.written", "a label's event is not committed yet")
 ADMITTED: Final = register("labels.event.admitted", "a label's event and the cursor are committed")
@@ -35,6 +35,7 @@ class OwnersChat(NamedTuple):
     owner: str
     room_id: str
     plain: bool = False
+    model: Model = DEFAULT_MODEL
 
 
 async def admit_event(
@@ -74,6 +75,7 @@ async def _accept(connection: Connection, ghost: str, event: LabelEvent, chat: O
         room_id=chat.room_id,
         plain=chat.plain,
         by_label=True,
+        model=chat.model,
         handed_over_s=event.handed_over_s,
     )
     accepted = await issues.accept(connection, request)

@@ -5,8 +5,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from corral.bridge.issues.label_events import OwnersChat
+from corral.bridge.issues.terms import AgentChat, TermsReader
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ports import Forbidden, Problem
+from corral.core.wire.issue_terms import Terms, TermsQuery
 from corral.core.wire.issues import LabelEvent, LabelKind
 
 NO_OWNER: Final = "issue_owner_not_set"
@@ -20,6 +22,7 @@ class LabelOwners:
     resolve_room: Callable[[str, str], Awaitable[str | Problem]]
     refusal: AccessCheck
     plain_direct_chats: bool
+    terms: TermsReader
 
     async def find_chat(self, ghost: str, event: LabelEvent) -> OwnersChat | str | Problem:
         """Return the owner's chat, the reason why there is none, or a problem that may pass."""
@@ -33,4 +36,15 @@ class LabelOwners:
             return room_id
         if why := self.refusal(owner, room_id, ghost):
             return f"issue_owner_{why}"
-        return OwnersChat(owner, room_id, self.plain_direct_chats)
+        chat = OwnersChat(owner, room_id, self.plain_direct_chats)
+        return await self._add_model(ghost, event, chat) if event.kind is LabelKind.ADDED else chat
+
+    async def _add_model(
+        self, ghost: str, event: LabelEvent, chat: OwnersChat
+    ) -> OwnersChat | Problem:
+        agent_chat = AgentChat(ghost, chat.owner, chat.room_id, chat.room_id)
+        query = TermsQuery(event.repository, event.project)
+        terms = await self.terms.read(event.id, agent_chat, query)
+        if isinstance(terms, Terms):
+            return chat._replace(model=terms.model)
+        return chat if terms is None else terms

@@ -130,12 +130,16 @@ UPDATE bridge_issues AS i
        own_wait = NULL, own_wait_until = NULL, pull_check = NULL
  WHERE task_id = $1 AND state <> 'waiting'
    AND NOT EXISTS (SELECT FROM bridge_issues AS other
-                    WHERE (other.ghost, other.repository, other.number) = (i.ghost, i.repository, i.number)
+                    WHERE (other.repository, other.number) = (i.repository, i.number)
+                      AND ARRAY[other.ghost, other.moved_from] && ARRAY[i.ghost, i.moved_from]
                       AND other.state <> 'ended' AND other.task_id <> i.task_id)
 RETURNING true;
 
 -- name: record_pull
 UPDATE bridge_issues SET pull_number = $2, pull_url = $3 WHERE task_id = $1;
+
+-- name: record_model
+UPDATE bridge_issues SET model_name = $2 WHERE task_id = $1 AND model_name <> $2;
 
 -- name: list_expired
 SELECT task_id FROM bridge_issues

@@ -10,7 +10,9 @@ SELECT EXISTS (SELECT FROM bridge_seen WHERE mention = $1);
 SELECT * FROM bridge_issues WHERE task_id = $1;
 
 -- name: read_open
-SELECT * FROM bridge_issues WHERE ghost = $1 AND repository = $2 AND number = $3 AND state <> 'ended';
+-- A task that has moved to a fallback is still open for its first agent.
+SELECT * FROM bridge_issues
+ WHERE $1 IN (ghost, moved_from) AND repository = $2 AND number = $3 AND state <> 'ended';
 
 -- name: read_last
 -- The latest task of owner $5 in room $4 that has reached the agent.
@@ -27,6 +29,9 @@ INSERT INTO bridge_issues (task_id, ghost, project, repository, number, digest, 
                            owner, room_id, thread_root, plain, context_key, context_id, continues,
                            handed_over_s)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16);
+
+-- name: set_model
+UPDATE bridge_issues SET model = $2, model_name = $3 WHERE task_id = $1;
 
 -- name: end_waiting
 -- End those of the tasks $1 that wait, for the reason $2.

@@ -61,7 +61,10 @@ async def _wait_for_process(run: JobRun, processes: int) -> None:
 
 
 async def record_pull(run: JobRun, view: ports.TaskView) -> None:
-    """Store the pull request that any turn of a task's conversation names."""
+    """Store the pull request and the model that any turn of a task's conversation names."""
+    if run.job.issue and view.facts.issue_model:
+        model = (run.job.issue, view.facts.issue_model)
+        await run.lease.read_with(lambda ledger: ledger.execute(SQL["record_model"], *model))
     result = view.facts.issue_result
     if run.job.issue and result and result.pull_number:
         values = (run.job.issue, result.pull_number, result.pull_url)

@@ -15,7 +15,16 @@ from enum import StrEnum
 from typing import Annotated, Final
 
 from corral.core import codec
-from corral.core.wire.values import FilledId, Flag, Id, Number, PositiveNumber, Text, require_number
+from corral.core.wire.values import (
+    FilledId,
+    Flag,
+    Id,
+    Number,
+    OptionalText,
+    PositiveNumber,
+    Text,
+    require_number,
+)
 
 ISSUES_URI: Final = "urn:corral:a2a:issues:1"  # a card extension
 PROCESSES_PARAMETER: Final = "processesMax"
@@ -53,6 +62,17 @@ class Entry:
     changed_s: Time = 0  # a non-writer's issue's last change, if the forge dates no edits
 
 
+@dataclass(frozen=True, slots=True)
+class Model:
+    """A model that has been chosen in a chat. Both fields are empty for the agent's default."""
+
+    value: Text = ""  # as the agent's selector takes it
+    name: Text = ""
+
+
+DEFAULT_MODEL: Final = Model()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
     """The reply to a query, about the project of the chat's `place`."""
@@ -63,6 +83,7 @@ class Report:
     entries: Annotated[tuple[Entry, ...], lambda value: list(value[:NUMBERS_MAX])] = ()
     refusal: Text = ""  # Corral's sentence on why no issue can be taken, such as a missing token
     forge_time_s: Time = 0  # when the issues were read, by the forge's clock
+    model: Model = DEFAULT_MODEL  # the chat's
 
     def encode(self) -> str:
         return codec.encode(self)
@@ -80,6 +101,10 @@ class Assignment:
     starts: Flag = False  # this message begins the task, and is neither a retry nor a reply
     continues: Flag = False  # it begins again, in the conversation of a stopped or paused task
     handed_over_s: Time = 0
+    model: OptionalText = ""  # the `value` of its chat's `Model` at the hand-over
+    # Of a task that has moved here from another agent, as that one's `issue_terms.Terms` had them:
+    mode_limit: OptionalText = ""  # it runs in no mode that allows more
+    label: OptionalText = ""  # in place of this project's `issue_label`
 
 
 class Obstacle(StrEnum):

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 from corral.core import codec
 from corral.core.wire import issues
 from corral.core.wire.pulls import PullEvent
-from corral.core.wire.values import read_number
+from corral.core.wire.values import OptionalText, read_number
 
 EVENTS: Final = ("pull_event", "label_event")  # only late output has them; its text is their notice
 OWN_TURNS_MAX: Final = 1_000_000
@@ -25,6 +25,7 @@ class RunFacts:
     pull_event: PullEvent | None = None
     is_cost_report: bool = False  # late output that only carries the cost of work that goes on
     issue_result: issues.Result | None = None  # of a turn in an issue task's conversation
+    issue_model: OptionalText = ""  # likewise: the name of the model on which it ran
     label_event: Annotated[issues.LabelEvent | None, issues.read_label_event] = None
 
     def to_json(self) -> dict[str, Any]:

@@ -59,6 +59,7 @@ FilledId = Annotated[str, lambda value: require_id(value or None)]
 Number = Annotated[int, require_number]
 PositiveNumber = Annotated[int, lambda value: require_number(value, least=1)]
 Text = Annotated[str, _require_text]
-# These are false or 0 if they are missing or invalid.
+# These are false, 0 or empty if they are missing or invalid.
+OptionalText = Annotated[str, lambda value: _require_text(value) if isinstance(value, str) else ""]
 OptionalFlag = Annotated[bool, lambda value: value is True]
 OptionalTimeMs = Annotated[int, lambda value: read_number(value, TIME_MAX_MS)]

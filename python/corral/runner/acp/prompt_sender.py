@@ -23,6 +23,7 @@ from corral.runner.acp.replies import Replies
 from corral.runner.acp.session import unfinished_tasks
 from corral.runner.acp.session.command_handlers import run_calls
 from corral.runner.acp.session.live_session import Session
+from corral.runner.acp.session.mode_locks import lift_after_reset
 from corral.runner.acp.shared_commands import CommandGuard
 from corral.runner.acp.spending import Spending
 from corral.runner.acp.workplace import Workplace
@@ -102,6 +103,8 @@ class PromptSender:
             if self.connection.process is None:
                 await room()
                 await self._start_agent(prompt, request)
+            if request.origin.issue and not order.calls:
+                await settings.take_task_model(request.origin.issue)
             await self.session.enforce_mode(transcript)
         if order.calls:
             reply = await run_calls(settings, order.calls)
@@ -126,10 +129,7 @@ class PromptSender:
             self.workplace.add_note(note)
         if self.recorder.record.are_timers_off:
             self.connection.has_timers = False
-        chat = request.origin
-        is_direct_chat = bool(chat.place) and not chat.group
-        if is_direct_chat and self.workplace.channel.session_id() is None:
-            self.session.settings.locks.lift()  # there, `!new` was the sender's own
+        lift_after_reset(self.workplace.channel, request)
         self.session.settings.restore_usage()
         await self.spending.charge_turn()
         await self.connect(request)

@@ -150,7 +150,7 @@ class IssueTasks:
         branches = self._map_branches(assignment.repository, assignment.number)
         others = {branch: home for branch, home in branches.items() if branch not in own}
         (facts,) = await self._ask(route, {assignment.number: others})
-        label = self._plan.projects[project].get("issue_label") or ""
+        label = assignment.label or self._plan.projects[project].get("issue_label") or ""
         return find_obstacle(assignment, facts, label)
 
     def _open_index(self, repository: str, number: int) -> RecordSet:

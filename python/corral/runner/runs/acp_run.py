@@ -21,6 +21,7 @@ from corral.core.failures.kinds import COST_STOPS, Kind, Leftover, RetryObstacle
 from corral.core.text import join_paragraphs
 from corral.core.wire import issues
 from corral.core.wire.decisions import FORM_SUFFIX
+from corral.core.wire.run_facts import RunFacts
 from corral.core.wire.status_facts import StatusFacts
 from corral.runner import crashpoints
 from corral.runner.acp.connection import Connection
@@ -32,6 +33,7 @@ from corral.runner.acp.questions import open_questions
 from corral.runner.acp.questions.approvals import Permission
 from corral.runner.acp.questions.forms import Form
 from corral.runner.acp.questions.open_questions import Question
+from corral.runner.acp.session.selectors import MODEL
 from corral.runner.acp.source import AcpSource
 from corral.runner.projects.clones.clone_requests import NoRoomError
 from corral.runner.protocol.messages import (
@@ -42,6 +44,7 @@ from corral.runner.protocol.messages import (
     RunPhase,
     RunResult,
 )
+from corral.runner.replies.choices import escape
 from corral.runner.replies.outcome import (
     AgentError,
     Cause,
@@ -259,6 +262,8 @@ class AcpRun(BaseRun):
             result = replace(result, heard=notes, reply=text)
         if conversation.session.settings.is_payer(self._request):
             result = replace(result, cost_micros=conversation.session.settings.take_cost_micros())
+        if result.outcome != RunOutcome.START_FAILED:
+            result = result.with_facts(RunFacts(issue_model=self._name_task_model(conversation)))
         result = conversation.spending.end_turn(result)
         result = self._add_retry_facts(conversation, result)
         self._settle_notes(conversation, result)
@@ -611,12 +616,20 @@ class AcpRun(BaseRun):
             failure = notice(RunOutcome.AGENT_ERROR, texts.CAUSES[Kind.EMPTY_RESPONSE])
             failure = add_facts(failure, kind=Kind.EMPTY_RESPONSE, nothing_ran=True)
             return replace(failure, heard=notes)
+        if (model := self._name_task_model(conversation)) and transcript.has_answer:
+            transcript.add_endnote(f"Model: {escape(model)}.", is_news=False)
         text, files = transcript.build_reply()
         if not (text.strip() or files):  # a clean stop does not show that anything was done
             text = "\n\n".join([NO_REPLY, *transcript.notices]).encode()
             text = text[: rules.reply_max_bytes].decode(errors="ignore").encode()
         outcome = RunOutcome.FAILED if has_failed else RunOutcome.COMPLETED
         return with_attachments(rules, RunResult(outcome, text, "", went=True), files)
+
+    def _name_task_model(self, conversation: Conversation) -> str:
+        """Return nothing unless this is an issue task's turn, and its agent names its model."""
+        selector = conversation.session.settings.selectors[MODEL]
+        has_run = self._request.origin.issue and not self._is_from_corral
+        return selector.current_name if has_run and selector.current else ""
 
     def _has_returned_nothing(self, conversation: Conversation) -> bool:
         """Whether the model owed a reply, and has neither written nor done anything."""

@@ -1,10 +1,13 @@
 """Choose the run for a steering message that asks about pull requests, issues or work."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from corral.core.wire import issue_pulls, issues, pulls, work
+from corral.core.wire import issue_pulls, issue_terms, issues, pulls, work
+from corral.runner.acp.session import task_terms
+from corral.runner.acp.session.mode_locks import lift_after_reset
 from corral.runner.acp.source import AcpSource
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
@@ -27,12 +30,12 @@ def start_query(
         return ReportRun(list_pulls, pulls.encode_report, on_over)
     numbers = issues.decode_query(request.prompt.decode(errors="replace"))
     if numbers is not None:
-        channel = source.find_channel(request.session)
-        location = source.projects.locate(channel, request)
-        first = source.find_channel(location.first_session or request.session)
-        source.issues.share_home(first, channel.find_place(request.origin.place))
-        report = partial(source.issues.report, location.project, choose_home(), numbers)
-        return ReportRun(report, issues.Report.encode, on_over)
+        project = _prepare_hand_over(source, request)
+        model = task_terms.read_model(source.find_channel(request.session))
+        report = partial(source.issues.report, project, choose_home(), numbers)
+        return ReportRun(report, lambda found: replace(found, model=model).encode(), on_over)
+    if terms_query := issue_terms.decode_query(request.prompt.decode(errors="replace")):
+        return _report_terms(source, request, terms_query, on_over)
     pull_query = issue_pulls.decode_query(request.prompt.decode(errors="replace"))
     if pull_query and request.origin.conversations:
         from corral.runner.forge.reporting.pull_search import find_pulls
@@ -49,3 +52,30 @@ def start_query(
     from corral.runner.runs.work_run import WorkRun
 
     return WorkRun(source, request, query, on_over)
+
+
+def _prepare_hand_over(source: AcpSource, request: PrepareRequest) -> str:
+    """Update the records that a chat's tasks share with it, and return the chat's project."""
+    channel = source.find_channel(request.session)
+    location = source.projects.locate(channel, request)
+    first = source.find_channel(location.first_session or request.session)
+    source.issues.share_home(first, channel.find_place(request.origin.place))
+    lift_after_reset(channel, request)
+    return location.project
+
+
+def _report_terms(
+    source: AcpSource,
+    request: PrepareRequest,
+    query: issue_terms.TermsQuery,
+    on_over: Callable[[], None],
+) -> Run:
+    _prepare_hand_over(source, request)
+    channel = source.find_channel(request.session)
+    place = channel.find_place(request.origin.place)
+    terms = task_terms.read_terms(source.plan, channel, place, query)
+
+    async def report() -> issue_terms.Terms:
+        return terms
+
+    return ReportRun(report, issue_terms.Terms.encode, on_over)

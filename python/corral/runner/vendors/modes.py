@@ -24,6 +24,15 @@ def is_as_strict(mode: str, other: str, vendor: Vendor) -> bool:
     return bool(tables) and all(table[mode] <= table[other] for table in tables)
 
 
+def is_within(mode: str, limit: str, vendor: Vendor) -> bool:
+    """Whether the vendor's `mode` is known to allow no more than any agent's mode `limit`."""
+    limits = [table[limit] for table in _list_tables(Vendor()) if limit in table]
+    freedom = find_freedom(mode, vendor)
+    if freedom is None or not limits:
+        return mode == limit or is_read_only(mode)
+    return freedom <= min(limits)
+
+
 def _list_tables(vendor: Vendor) -> list[Mapping[str, Freedom]]:
     """A wrapper can hide an agent's name, so an unknown agent may be any vendor's."""
     if vendor.keyword:

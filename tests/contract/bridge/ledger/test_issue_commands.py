@@ -14,8 +14,9 @@ from corral.bridge.ledger.operators import admin, explanations, listing
 from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind
 from corral.core.diagnosis.listing import Query
+from corral.core.wire import issue_terms
 from corral.core.wire import issues as wire
-from corral.core.wire.issues import Entry, IssueState, Report
+from corral.core.wire.issues import Entry, IssueState, Model, Report
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 
@@ -32,6 +33,7 @@ class Runner:
         self.chat = chat
         self.entries = {}
         self.refusal = ""
+        self.model = Model()
         self.queries = []
         self.tasks = []
         self.is_online = asyncio.Event()
@@ -43,6 +45,10 @@ class Runner:
         )
 
     async def _receive(self, sent):
+        if issue_terms.decode_query(sent.text):
+            self.queries.append(sent)
+            terms = issue_terms.Terms(model=self.model).encode()
+            return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, terms))
         numbers = wire.decode_query(sent.text)
         if numbers is None:
             is_task = sent.chat and sent.chat.issue
@@ -57,7 +63,7 @@ class Runner:
         report = Report(
             project="shop", repository="r1", url=URL, entries=entries, refusal=self.refusal
         )
-        report = replace(report, forge_time_s=FORGE_TIME_S)
+        report = replace(report, forge_time_s=FORGE_TIME_S, model=self.model)
         return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report.encode()))
 
     async def ask(self, command, sender=ALICE, room=DIRECT):

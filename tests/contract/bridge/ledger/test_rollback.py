@@ -149,6 +149,14 @@ async def test_a_summary_that_waits_for_the_forge(chat, backlog, roll_back):
     assert count_posts(seen, "its outcome is unknown") == 1
 
 
+@kind("bridge/task_terms")
+async def test_a_waiting_task_with_a_model(chat, backlog, roll_back):
+    chat.agent.card_answer = ports.Unreachable("offline")
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, model=wire.Model("small", "Small"))
+    assert list_started(await roll_back()) == [1]
+
+
 @kind("bridge/counted_costs")
 async def test_a_guessed_cost_that_has_reached_the_daily_limit(
     chat, backlog, roll_back, monkeypatch

@@ -246,8 +246,8 @@ def set_option(request):
     wanted = session | {key: value}
     lacks_mode = (wanted["mode"], wanted["model"]) == ("auto", "small")
     is_refused = lacks_mode and key == "mode" and os.environ["AUTO_MODE"] == "refuses"
-    if is_refused or (key == "mode" and value not in (*MODES, "auto")):
-        send(id=request["id"], error={"code": -32602, "message": "no such mode"})
+    if is_refused or value not in (*MODES, "auto", "large", "small"):
+        send(id=request["id"], error={"code": -32602, "message": f"no such {key}"})
         return
     session[key] = value
     if lacks_mode:

@@ -23,6 +23,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.context_keys import Task, TaskKind, add_branch
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
+from corral.core.wire.issues import DEFAULT_MODEL, Model
 
 SQL: Final = load_sql("corral.bridge", "sql/issues.sql")
 WAITING_MAX: Final = 200  # for each agent
@@ -56,6 +57,11 @@ class IssueTask:
     handed_over_s: int
     by_label: bool
     instructions: str | None
+    model: str
+    model_name: str
+    moved_from: str | None
+    mode_limit: str
+    label: str
     owner: str
     room_id: str
     thread_root: str | None
@@ -112,6 +118,7 @@ class IssueRequest:
     handed_over_s: int = 0
     by_label: bool = False
     instructions: str = ""
+    model: Model = DEFAULT_MODEL
 
     @property
     def task_id(self) -> str:
@@ -172,6 +179,9 @@ async def _insert_task(connection: Connection, request: IssueRequest) -> None:
         stopped is not None,
         request.handed_over_s,
     )
+    if request.model.value:
+        model = (request.model.value, request.model.name)
+        await connection.execute(SQL["set_model"], request.task_id, *model)
 
 
 async def _find_stopped(connection: Connection, request: IssueRequest) -> IssueTask | None:

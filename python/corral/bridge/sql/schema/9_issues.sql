@@ -14,6 +14,16 @@ CREATE TABLE bridge_issues (
     by_label     boolean     NOT NULL,
     instructions text,  -- content: cleared when it ends, or a day later if it can be retried
 
+    -- Its model. Both are empty for the agent's default.
+    model        text        NOT NULL DEFAULT '',  -- its chat's at the hand-over, as the agent's selector takes it
+    model_name   text        NOT NULL DEFAULT '',  -- for people; each result replaces it with the one that ran
+
+    -- If it has moved to its agent's `issue_fallback`, which is now its `ghost`
+    moved_from   text,  -- the first agent
+    move_notice  text,  -- the id of the room notice that precedes its start
+    mode_limit   text        NOT NULL DEFAULT '',  -- its mode with the first agent
+    label        text        NOT NULL DEFAULT '',  -- the first agent's `issue_label`
+
     -- Its chat and its own conversation
     owner        text        NOT NULL,
     room_id      text        NOT NULL,
@@ -110,4 +120,11 @@ CREATE FUNCTION bridge_issue_cost(
 LANGUAGE sql STABLE AS $$
     SELECT sum(t.cost), bool_or(t.has_unpriced), bool_or(t.is_guess) FROM bridge_task_costs AS t
      WHERE t.ghost = $1 AND (t.issue = $2 OR t.task = $3)
+$$;
+
+-- Whether a task has moved here from an agent that still has open tasks of its owner. Tasks move one
+-- by one, so their summary waits for those.
+CREATE FUNCTION bridge_has_tasks_behind(moved_from text, owner text) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT $1 IS NOT NULL
+       AND EXISTS (SELECT FROM bridge_issues AS i WHERE i.ghost = $1 AND i.owner = $2 AND i.state <> 'ended')
 $$;

@@ -247,6 +247,9 @@ class JobRun:
             starts=job.starts_issue,
             continues=task.continues,
             handed_over_s=task.handed_over_s,
+            model=task.model,
+            mode_limit=task.mode_limit,
+            label=task.label,
         )
         unprompted = not job.rules.is_prompted
         return replace(chat, issue=assignment, unprompted=unprompted, one_off=False, lineage="")

@@ -118,7 +118,7 @@ class LateWatcher:
             if event := task.facts.label_event:
                 chat = await self._label_owners.find_chat(ghost, event)
                 if not isinstance(chat, OwnersChat | str):
-                    return "homeserver_unavailable"
+                    return chat.code
                 result = await label_events.admit_event(self._ledger, ghost, task, event, chat)
             else:
                 result = await late.admit_task(

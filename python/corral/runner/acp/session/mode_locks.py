@@ -1,7 +1,9 @@
 """Remember who has made a chat's mode stricter. Only they, or a room admin, may undo that."""
 
+import operator
 from collections.abc import Callable
 
+from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
@@ -34,14 +36,16 @@ class ModeLocks:
                 return owner
         return None
 
-    def record_choice(self, mode: str, previous: str, base: str) -> None:
-        """Lock the sender's choice if it may be stricter than the mode before it."""
+    def record_choice(self, mode: str, previous: str, base: str) -> bool:
+        """Lock the sender's choice if it may be stricter than the last mode. Return True if so."""
         self.lift(mode)
         is_return = mode == base and not self._is_as_strict(mode, previous)
-        if not (self._is_as_strict(previous, mode) or is_return):
-            locks = self._place.read_record(records.LOCKS)
-            locks.pop(self._sender, None)  # so that the new lock, the strictest, comes last
-            self._place.write_record(records.LOCKS, locks | {self._sender: mode}, flush=True)
+        if self._is_as_strict(previous, mode) or is_return:
+            return False
+        locks = self._place.read_record(records.LOCKS)
+        locks.pop(self._sender, None)  # so that the new lock, the strictest, comes last
+        self._place.write_record(records.LOCKS, locks | {self._sender: mode}, flush=True)
+        return True
 
     def lift(self, mode: str | None = None) -> None:
         """Remove the locks that the sender may lift, and that this mode, or any, would break."""
@@ -67,3 +71,14 @@ class ModeLocks:
             locks = self._place.read_record(records.LOCKS)
             kept = {owner: mode for owner, mode in locks.items() if owner not in owners}
             self._place.write_record(records.LOCKS, kept, flush=True)
+
+
+def lift_after_reset(channel: Channel, request: PrepareRequest) -> None:
+    """Lift the sender's lock in a direct chat without a session: there, `!new` was their own.
+
+    An issue task has no session at first either, but it must keep to its chat's locks.
+    """
+    chat = request.origin
+    if chat.place and not (chat.group or chat.issue) and channel.session_id() is None:
+        sender = (request.sender or b"").decode(errors="replace")
+        ModeLocks(channel.find_place(chat.place), operator.eq, sender, admin=chat.admin).lift()

@@ -7,7 +7,9 @@ from typing import Any
 
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.costs import TaskCost
+from corral.core.wire.issues import Assignment
 from corral.runner import crashpoints
+from corral.runner.acp.session import task_terms
 from corral.runner.acp.session.mode_locks import ModeLocks
 from corral.runner.acp.session.selectors import MODE, MODEL, Selectors
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
@@ -23,6 +25,8 @@ from corral.runner.vendors.default import Freedom, Vendor
 
 COST_MAX_MICROS = 10**15
 _REPORTED_FALLBACK = "reported_fallback"  # in `choices`
+_HAND_OVER = "hand_over"  # likewise: the one whose model an issue task has taken
+_INITIAL_MODEL = "initial_model"  # likewise: the model that the task had before the first one
 
 
 class SessionSettings:
@@ -46,6 +50,8 @@ class SessionSettings:
         self._choices: dict[str, Any] = {}  # the channel's `choices` record
         self._saved_usage: dict[str, Any] = {}
         self._may_loosen_mode = True
+        self._may_have_tasks = False  # whether issue tasks can share the locks
+        self._mode_limit = ""  # of an issue task that has moved here from another agent
         self.locks = ModeLocks(channel, self._is_as_strict)
 
     def set_sender(self, request: PrepareRequest) -> None:
@@ -54,6 +60,9 @@ class SessionSettings:
         sender = _name_sender(request)
         self.locks = ModeLocks(place, self._is_as_strict, sender, admin=request.origin.admin)
         self._may_loosen_mode = not request.origin.mode_changed
+        self._may_have_tasks = bool(request.origin.place and self._plan.forges)
+        if assignment := request.origin.issue:
+            self._mode_limit = assignment.mode_limit
 
     def start_spending(self, request: PrepareRequest) -> None:
         """Charge this request's sender for what the agent reports from now on."""
@@ -107,9 +116,52 @@ class SessionSettings:
             self._initial_mode = initial
             if "initial_mode" not in self._choices:  # a loaded session is in its last mode
                 self._record_choice("initial_mode", initial)
+        if not self._is_within_limit(self._base_mode):
+            mode = self._base_mode = self._find_mode_within_limit()
         if mode is not None:
             await self._enter_mode(mode)
         return await self._restore_choices()
+
+    def _is_within_limit(self, mode: str) -> bool:
+        limit = self._mode_limit
+        if not limit:
+            return True
+        if not mode:  # an agent without modes decides by itself when it asks
+            return not modes.is_read_only(limit)
+        return modes.is_within(mode, limit, self._get_vendor())
+
+    def _find_mode_within_limit(self) -> str:
+        offered = [choice.value for choice in self.selectors[MODE].choices]
+        if mode := task_terms.find_mode_within(self._mode_limit, offered, self._get_vendor()):
+            return mode
+        raise AgentError(RunOutcome.START_FAILED, task_terms.NO_MODE)
+
+    async def take_task_model(self, assignment: Assignment) -> None:
+        """Select an issue task's model, once for each hand-over. No other model stands in for it.
+
+        A `!model` in the task's own conversation therefore lasts until the next `!issue`.
+        """
+        hand_over = f"{assignment.handed_over_s} {assignment.model}"
+        is_new = assignment.starts and self._choices.get(_HAND_OVER) != hand_over
+        is_lost = assignment.model and MODEL not in self._choices
+        if not (is_new or is_lost):
+            return
+        selector = self.selectors[MODEL]
+        initial = self._choices.get(_INITIAL_MODEL) or selector.current
+        wanted = assignment.model or initial
+        try:
+            if wanted != selector.current:
+                await self._select(MODEL, wanted)
+        except AgentError as error:
+            if any(choice.value == wanted for choice in selector.choices):
+                raise
+            cause = f"it no longer offers the model {wanted}; use `!model`, and then `!issue` again"
+            raise AgentError(RunOutcome.START_FAILED, cause, error.diagnosis) from error
+        self._choices.pop(MODEL, None)
+        if assignment.model:
+            self._choices[MODEL] = assignment.model
+        self._choices |= {_HAND_OVER: hand_over, _INITIAL_MODEL: initial}
+        self._channel.write_record(records.CHOICES, self._choices, flush=True)
 
     async def _restore_choices(self) -> list[str]:
         """Select what senders have chosen. Drop each choice that fails, and return a note on it."""
@@ -251,6 +303,8 @@ class SessionSettings:
 
     def _record_choice(self, category: str, value: str) -> None:
         self._choices |= {category: value, "initial_mode": self._initial_mode}
+        if category == MODEL:
+            self._choices[task_terms.name_key(value)] = self.selectors[MODEL].current_name
         self._channel.write_record(records.CHOICES, self._choices, flush=True)
 
     def is_permitted(self, category: str, value: str) -> bool:
@@ -258,6 +312,8 @@ class SessionSettings:
 
         Where senders may choose at all, they may also have the agent ask, as a plan's "yes" does.
         """
+        if category == MODE and not self._is_within_limit(value):
+            return False
         if category != MODE or value in (self._base_mode, *self._plan.modes):
             return True
         if not value or not self._plan.modes:
@@ -311,14 +367,18 @@ class SessionSettings:
 
     def _confirm_choice(self, category: str, choice: Choice) -> str:
         """Store a choice that the agent has accepted, and return the reply."""
+        is_locked = False
         if category == MODE:
-            self.locks.record_choice(choice.value, self._wanted_mode, self._base_mode)
+            is_locked = self.locks.record_choice(choice.value, self._wanted_mode, self._base_mode)
             self._choices.pop(_REPORTED_FALLBACK, None)
         self._record_choice(category, choice.value)
         crashpoint(crashpoints.CHOSEN)
         is_replaced = category == MODE and self._has_fallen_back
         name = self.selectors[MODE].current_name if is_replaced else choice.name
-        return f"The {category} is now **{escape(name)}**."
+        reply = f"The {category} is now **{escape(name)}**."
+        if is_locked and self._may_have_tasks:
+            return f"{reply} {task_terms.REACHES_TASKS}"
+        return reply
 
     def take_cost_micros(self) -> int:
         """Return the cost since the last call, in millionths of the agent's currency."""

@@ -1,0 +1,57 @@
+"""The model and mode that a chat passes on to its issue tasks. Functions raise `OSError`."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from corral.core.wire.issue_terms import Terms, TermsQuery
+from corral.core.wire.issues import Model
+from corral.runner.acp.session.selectors import MODEL
+from corral.runner.protocol.plan import AcpPlan
+from corral.runner.storage import records
+from corral.runner.storage.directories import Channel
+from corral.runner.vendors import modes
+from corral.runner.vendors.default import Vendor
+
+REACHES_TASKS: Final = (
+    "It also applies to this chat's issue tasks, even those handed over earlier. "
+    "A running one gets it with its next turn."
+)
+NO_MODE: Final = "it has no mode that is as strict as that of the agent that took this task"
+ORDINARY_MODE: Final = "default"  # stands for an agent's own default, in which it asks
+
+
+def name_key(model: str) -> str:
+    """Return the key under which the `choices` record has this model's name."""
+    return f"name of {model}"
+
+
+def read_model(channel: Channel) -> Model:
+    """Return the model that has been chosen in a conversation."""
+    choices = channel.read_record(records.CHOICES)
+    value = choices.get(MODEL, "")
+    return Model(value, choices.get(name_key(value), value))
+
+
+def read_terms(plan: AcpPlan, channel: Channel, place: Channel, query: TermsQuery) -> Terms:
+    from corral.runner.forge.setup.identity import identify_repository
+
+    mode = plan.mode or ORDINARY_MODE
+    for locked in place.read_record(records.LOCKS).values():
+        if not modes.is_as_strict(mode, locked, Vendor()):
+            mode = locked
+    able = [
+        name
+        for name, route in plan.forges.items()
+        if route["token"] and identify_repository(route) == query.repository
+    ]
+    if not able or plan.checkouts_max < 2:
+        return Terms(model=read_model(channel), mode=mode)
+    project = query.project if query.project in able else able[0]
+    label = plan.projects[project].get("issue_label") or ""
+    return Terms(model=read_model(channel), mode=mode, project=project, label=label)
+
+
+def find_mode_within(limit: str, offered: Sequence[str], vendor: Vendor) -> str:
+    """Return the offered mode that allows the most within another agent's mode, if there is one."""
+    within = [mode for mode in offered if modes.is_within(mode, limit, vendor)]
+    return max(within, key=lambda mode: modes.find_freedom(mode, vendor) or 0, default="")
