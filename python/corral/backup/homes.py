@@ -19,7 +19,12 @@ from corral.backup.caches import find_caches
 from corral.backup.manifest import Missing, Owner
 from corral.core.errors import StorageError
 from corral.runner.planning.host_facts import HostFacts
-from corral.runner.protocol.names import PEOPLE_SUFFIX
+from corral.runner.protocol.names import (
+    CHECK_CLONE_PREFIX,
+    CHECK_HOME,
+    CLONES_FOLDER,
+    PEOPLE_SUFFIX,
+)
 from corral.runner.sandbox import temporary
 
 PART: Final = "homes"
@@ -74,4 +79,6 @@ class Home(BaseModel):
             homes += [people / name / "home" for name in disk.list_names(people)]
         transient = [owners.with_suffix(temporary.SUFFIX), self.folder / "lost+found"]
         transient += owners.parent.glob(f"{temporary.REHEARSAL_PREFIX}*")
+        transient += people.glob(f"*/{CHECK_HOME}")
+        transient += self.folder.glob(f"channels/{CLONES_FOLDER}/{CHECK_CLONE_PREFIX}*")
         return {*find_caches(homes), *transient}

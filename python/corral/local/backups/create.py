@@ -21,6 +21,12 @@ from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
 from corral.local.starting import stores
 from corral.local.starting.reporting import print_finding
 from corral.programs import NETWORK_FILE
+from corral.runner.protocol.names import (
+    CHECK_CLONE_PREFIX,
+    CHECK_HOME,
+    CLONES_FOLDER,
+    PEOPLE_SUFFIX,
+)
 from corral.runner.sandbox import temporary
 
 # Each start creates these again, or another part of the backup has them.
@@ -43,6 +49,8 @@ TRANSIENT: Final = (
     "lost+found",
     f"{location.HOMES_FOLDER}/*{temporary.SUFFIX}",
     f"{temporary.REHEARSAL_PREFIX}*",
+    f"{location.HOMES_FOLDER}/*{PEOPLE_SUFFIX}/*/{CHECK_HOME}",
+    f"{CLONES_FOLDER}/{CHECK_CLONE_PREFIX}*",
 )
 TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")
 

@@ -13,10 +13,12 @@ from corral.runner.acp.questions.unanswered import RESTARTED, Unanswered
 from corral.runner.acp.retention import Retention
 from corral.runner.acp.roster import Roster
 from corral.runner.acp.start_queue import StartQueue
+from corral.runner.acp.tools import mcp
 from corral.runner.acp.work.work_log import WorkStore
 from corral.runner.acp.workplace import Workplace
 from corral.runner.projects.attachments.provenance import Activity
 from corral.runner.projects.checkouts import Checkouts
+from corral.runner.projects.clones.clone_paths import locate_check_clone
 from corral.runner.projects.projects import Projects
 from corral.runner.protocol.messages import (
     Clone,
@@ -30,6 +32,7 @@ from corral.runner.supervision.launcher import Launcher
 from corral.runner.supervision.reboots import Shutdown
 
 if TYPE_CHECKING:
+    from corral.runner.checks.runs import CheckRunner
     from corral.runner.follow.follower import Follower
     from corral.runner.forge.push_reports import PushReports
     from corral.runner.issues.tasks import IssueTasks
@@ -85,6 +88,9 @@ class AcpSource:
         self._checkouts.is_expendable = self._is_expendable
         self.pushes: PushReports | None = None
         self.follower: Follower | None = None
+        self.check_runner: CheckRunner | None = None
+        if any(plan.projects.get(project, {}).get("check") for project in plan.forges):
+            self._open_checks()
         if plan.forges:
             self._open_forges()
         self.push_lines = PushLines(agent, name, self.pushes, self.work, self.find_channel)
@@ -117,6 +123,14 @@ class AcpSource:
             return self.follower is None or not self.follower.is_followed(project, branch)
         has_expired = not channel.has_record(records.PROJECT)  # only a single run's records do
         return has_expired or self.retention.is_one_off(channel)
+
+    def _open_checks(self) -> None:
+        from corral.runner.checks.runs import CheckRunner
+
+        clone = locate_check_clone(self.plan, self._channels, self.agent, self.name)
+        secret_files = mcp.list_secret_files(self.plan)
+        self.check_runner = CheckRunner(self.plan, self._launcher, self.git, clone, secret_files)
+        self.check_runner.on_start = self._report_background_work
 
     def _open_forges(self) -> None:
         from corral.runner.acp.busy_conversations import list_busy

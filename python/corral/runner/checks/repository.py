@@ -100,6 +100,7 @@ cd "$1"
 git init --quiet --template= --object-format="$format"
 printf '%s\\n' "$0/objects" >.git/objects/info/alternates
 git --git-dir="$0" for-each-ref --format='%(objectname) %(refname)' refs/tags >.git/packed-refs
+[ ! -e "$0/shallow" ] || cp "$0/shallow" .git
 mkdir .git/info .git/hooks
 git checkout --quiet --detach "$2" --"""
 

@@ -7,9 +7,10 @@ from typing import Final
 from corral.core.ids import hex_id
 from corral.core.wire.chats import digest_user
 from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.protocol.names import OWNER_HOME
 from corral.runner.sandbox.confinement import HomesPlan
 
-OWNER: Final = "owner"
+OWNER: Final = OWNER_HOME
 PERSON: Final = "person"
 ROOM: Final = "room"
 WEBHOOK: Final = "webhook"

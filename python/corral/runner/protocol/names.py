@@ -8,6 +8,9 @@ NAME_PART = r"[a-z][a-z0-9-]{0,30}"
 NAME_PATTERN = f"^{NAME_PART}$"
 DEFAULT_PROJECT = "default"  # in `!project`, it stands for `default_project`
 CLONES_FOLDER = "clones"
+CHECK_CLONE_PREFIX = "ci-"  # of the clone in which a check runs
+CHECK_HOME = "check"  # in the folder of each home, the one that its checks have
+OWNER_HOME = "owner"
 PEOPLE_SUFFIX = ".people"  # beside an isolated agent's home, this folder has its other homes
 # If this folder exists, it holds the reply socket alone. A sandbox mounts the folder, because a
 # restarted daemon makes a new socket.

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from corral.core.system import procfs
 from corral.runner.acp.workplace import Workplace
+from corral.runner.checks.shell import COMMAND, Shell
 from corral.runner.homes.registry import Homes
 from corral.runner.network.hosts import Host
 from corral.runner.network.refusals import take_refusals
@@ -27,7 +28,6 @@ from corral.runner.projects.repositories.repository import (
 )
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan, agent_environment
-from corral.runner.rehearsal.shell import COMMAND, Shell
 from corral.runner.sandbox import temporary
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.storage import records

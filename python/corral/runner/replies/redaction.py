@@ -82,6 +82,10 @@ class Secrets:
     def longest_bytes(self) -> int:
         return len(self._values[0]) if self._values else 0
 
+    def list_files(self) -> list[Path]:
+        """Return the files that may hold a secret. Not all of them need exist."""
+        return list(self._files)
+
     def list_values(self, max_bytes: int) -> list[str]:
         """Return the shortest that fit into that much JSON, with the longest of them first."""
         values: list[str] = []

@@ -94,6 +94,8 @@ class AgentWork:
 
 def list_work(source: AcpSource, runs: Iterable[AcpRun]) -> Iterator[Work]:
     """Yield nothing for an idle agent."""
+    if source.check_runner:
+        yield from source.check_runner.list_work()
     for conversation in source.list_open():
         state = conversation.driver.state
         commands = [item for item in state.background if isinstance(item, Command)]

@@ -159,6 +159,35 @@ class Sandbox:
             other._leave_owner(self.plan.homes, home)
         return other
 
+    def restrict(
+        self, network: NetworkPlan, private: Sequence[Path], program: Sequence[str]
+    ) -> Self:
+        """Return the sandbox for code that the agent wrote, such as a project's tests.
+
+        It has the tools of the agent's `program`, but none of its settings, no SSH key and no
+        `private` path. It writes only its home and its grant.
+        """
+        plan = self.plan
+        hidden = [Path(os.path.realpath(path)) for path in private]
+        shown = (*plan.readable, *plan.writable)
+        other = copy.copy(self)
+        other.plan = replace(
+            plan,
+            readable=tuple(one for one in shown if not is_within(one.resolve(), hidden)),
+            writable=(),
+            workplaces=(*plan.workplaces, *plan.writable),  # so that their links stay untrusted
+            hidden=(*plan.hidden, *hidden),
+            helpers=(*plan.helpers, tuple(program)),
+            network=network,
+        )
+        other._drop_imports()
+        return other
+
+    def _drop_imports(self) -> None:
+        self._common = None
+        self._scripts = {}
+        self._vendors = []
+
     def _leave_owner(self, homes: HomesPlan, home: Path) -> None:
         plan = self.plan
         self.plan = replace(

@@ -43,10 +43,7 @@ class TemporaryFolder:
         remove_tree(self._path)
 
     async def remove_gradually(self) -> None:
-        """A build's files can take seconds to remove, and the runner has no threads."""
-        for count, _ in enumerate(_remove_entries(self._path), start=1):
-            if count % REMOVALS_PER_STEP == 0:
-                await asyncio.sleep(0)
+        await remove_tree_gradually(self._path)
 
 
 @contextlib.contextmanager
@@ -82,8 +79,18 @@ def remove_tree(top: Path) -> None:
         pass
 
 
+async def remove_tree_gradually(top: Path) -> None:
+    """A build's files can take seconds to remove, and the runner has no threads."""
+    for count, _ in enumerate(_remove_entries(top), start=1):
+        if count % REMOVALS_PER_STEP == 0:
+            await asyncio.sleep(0)
+
+
 def _remove_entries(top: Path) -> Iterator[None]:
     """Yield after each entry. Folders move to the top first, so no depth is too great."""
+    with contextlib.suppress(OSError):
+        if not top.is_symlink():
+            top.chmod(0o700)  # a sandbox may have locked it
     folders = [top]
     while folders:
         folder = folders.pop()

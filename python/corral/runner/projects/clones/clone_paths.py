@@ -14,16 +14,24 @@ from typing import Final
 
 from corral.core.ids import digest
 from corral.runner.projects.clones.manifests import remove_manifest
-from corral.runner.protocol.names import CLONES_FOLDER
+from corral.runner.protocol.names import CHECK_CLONE_PREFIX, CLONES_FOLDER
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.storage.directories import make_private
 
 _NAME_BYTES: Final = 5
+_NAME_CHARS: Final = 8
 _SHORT_NAME: Final = re.compile(r"[a-z2-7]{8}")
 
 
 def locate_clones(plan: AcpPlan, channels: Path) -> Path:
     return plan.clones_directory or channels / CLONES_FOLDER
+
+
+def locate_check_clone(plan: AcpPlan, channels: Path, agent: str, source: str) -> Path:
+    """Return where a source's checks run: a path as short as a chat's, and fixed for caches."""
+    hashed = digest("corral.runner.check-clone/1", agent, source)
+    name = CHECK_CLONE_PREFIX + base64.b32encode(hashed).decode().lower()
+    return locate_clones(plan, channels) / name[:_NAME_CHARS]
 
 
 def parse_project(entry: Path) -> str:

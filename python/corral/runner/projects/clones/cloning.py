@@ -35,7 +35,7 @@ from corral.runner.replies.choices import escape, format_name
 
 NAMES_MAX = 5
 _USUAL_BASE = re.compile(r"(origin/)?(main|master)")
-_LFS = (
+LFS_SETTINGS = (
     Setting("filter.lfs.clean", "git-lfs clean -- %f"),
     Setting("filter.lfs.smudge", "git-lfs smudge -- %f"),
     Setting("filter.lfs.process", "git-lfs filter-process"),
@@ -225,7 +225,7 @@ class _Builder:
         if not shutil.which("git-lfs", path=self._git.environment.get("PATH")):
             self._absent.append("the content of Git LFS files (git-lfs is not on the agent's PATH)")
             return
-        self._configure(*_LFS)
+        self._configure(*LFS_SETTINGS)
         target = self._directory / ".git/lfs"
         target.mkdir(exist_ok=True)
         objects = self._source.common_directory / "lfs/objects"

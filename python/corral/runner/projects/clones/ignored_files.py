@@ -37,12 +37,7 @@ class IgnoredFiles:
 
     async def copy(self, pattern: str) -> None:
         """Raises `OSError` if the clone cannot be written."""
-        command = ("git", "-C", str(self._source.path), *NO_HOOKS, *_LIST, f":(glob){pattern}")
-        try:
-            listing = await self._git.run(*command, variables=self._source.variables)
-        except CommandError:
-            listing = ""
-        names = {entry.removeprefix("? ") for entry in listing.split("\0")[:-1]}
+        names = await self._list_files(pattern)
         if not names:
             self.refused.append(f"{escape(pattern)} (no such ignored file)")
         if len(names | self.copied.keys()) > FILES_MAX:
@@ -53,6 +48,17 @@ class IgnoredFiles:
                 self._copy_file(name)
             except _RefusedError as error:
                 self.refused.append(f"{escape(name)} ({error})")
+
+    async def read(self, pattern: str) -> dict[str, bytes]:
+        """Return the content of each file that `copy` would take, and copy nothing."""
+        names = await self._list_files(pattern)
+        contents = {}
+        if len(names) <= FILES_MAX:
+            for name in sorted(names):
+                with contextlib.suppress(_RefusedError, OSError):
+                    contents[name], _ = self._read_file(self._source.path / name)
+                    self._left_bytes -= len(contents[name])
+        return contents
 
     async def find_committed_words(self, clone: FreshClone, commit: str) -> list[str]:
         """Return the copies' plain words that the commit has too, as far as the time allows."""
@@ -69,6 +75,14 @@ class IgnoredFiles:
                         found.append(word)
         pattern.unlink(missing_ok=True)
         return found
+
+    async def _list_files(self, pattern: str) -> set[str]:
+        command = ("git", "-C", str(self._source.path), *NO_HOOKS, *_LIST, f":(glob){pattern}")
+        try:
+            listing = await self._git.run(*command, variables=self._source.variables)
+        except CommandError:
+            listing = ""
+        return {entry.removeprefix("? ") for entry in listing.split("\0")[:-1]}
 
     def _copy_file(self, name: str) -> None:
         target = self._clone / name

@@ -1,4 +1,4 @@
-"""The shell that takes the agent's place. Its commands share one sandbox, as the agent's do."""
+"""The shell of a check or a rehearsal. Its commands share one sandbox, as an agent's do."""
 
 import asyncio
 import os
@@ -6,11 +6,11 @@ import shlex
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from corral.runner.checks.output import OutputTail
 from corral.runner.projects import environment_script
 from corral.runner.supervision.agent_process import AgentProcess
 
 COMMAND: Final = ("/bin/sh", "-s")
-OUTPUT_MAX_BYTES: Final = 256 * 1024
 
 
 class Outcome(NamedTuple):
@@ -27,24 +27,27 @@ class Shell:
     def __init__(self, process: AgentProcess, show: Callable[[bytes], None]) -> None:
         self._process = process
         self._show = show
-        self._tail = b""
+        self._tail = OutputTail()
         process.on_stderr = self._add_output
 
     @property
     def output(self) -> str:
         """The end of what the start or the last `run` has printed."""
-        return self._tail.decode(errors="replace")
+        return self._tail.decode()
 
     async def start(self, *, has_script: bool) -> environment_script.Outcome:
         self._writer, self._reader = await self._process.start()
-        line = await self._reader.readline() if has_script else b""
+        try:
+            line = await self._reader.readline() if has_script else b""
+        except ValueError:
+            raise ConnectionError("the sandbox has ended") from None
         self._writer.write(b"trap : HUP INT TERM\n")  # tests may stop their servers with `kill 0`
         await self.ask(":")
         return environment_script.parse_outcome(line)
 
     async def run(self, script: str, *arguments: str) -> Outcome:
         """Run a script, and show its output."""
-        self._tail = b""
+        self._tail = OutputTail()
         status, _ = await self._execute(script, arguments, ">&2")
         return Outcome(status, self.output)
 
@@ -68,5 +71,5 @@ class Shell:
             raise ConnectionError("the sandbox has ended") from None
 
     def _add_output(self, data: bytes) -> None:
-        self._tail = (self._tail + data)[-OUTPUT_MAX_BYTES:]
+        self._tail.add(data)
         self._show(data)
