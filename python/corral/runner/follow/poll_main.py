@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Awaitable
 from dataclasses import replace
 from http import HTTPStatus
+from itertools import chain, zip_longest
 from pathlib import Path
 from typing import Final
 
@@ -148,20 +149,24 @@ class _Poll:
     async def read_all(self) -> bool:
         """Read pull requests until the API calls run out. Return whether all due were tried.
 
-        The changed ones come first, then the due ones, then those whose base has moved, then those
-        that can wait, and then those that failed last time. At least one is read, whatever the
-        limit. Those that can wait get only spare requests, as do the checks of the rest.
+        The changed and the due ones alternate, so that neither kind starves the other. Then come
+        those whose base has moved, those that can wait, and those that failed last time. At least
+        one is read, whatever the limit, and one that has failed. Those that can wait get only spare
+        requests, as do the checks of the rest.
         """
         request = self._request
         due = [target for target in request.targets if target.depth and not target.can_wait]
         if request.uses_list:
             due = await self._add_listed(due)
+        failing = [target for target in due if target.is_failing]
         if not await self._read_due([target for target in due if not target.is_failing]):
+            if failing and self._has_time():
+                await self._read(failing[0])
             return False
         await self._read_spare(
             [target for target in request.targets if target.can_wait and target.depth]
         )
-        if not await self._read_due([target for target in due if target.is_failing]):
+        if not await self._read_due(failing):
             return False
         await self._read_spare([one for one in request.targets if not _has_ended(one.snapshot)])
         return True
@@ -184,6 +189,9 @@ class _Poll:
             if target.number not in self._tried:
                 await self._read(_deepen(target, ReadDepth.CHECKS))
 
+    def _has_time(self) -> bool:
+        return mono_s() - self._started_s < START_MAX_S
+
     def _has_spare_requests(self) -> bool:
         return self._has_requests(self._request.spare_requests, kept_share=0.5)
 
@@ -192,7 +200,7 @@ class _Poll:
 
         `kept_share` of each limit's bucket must stay unused.
         """
-        if mono_s() - self._started_s >= START_MAX_S:
+        if not self._has_time():
             return False
         client = self._forge.client
         quotas = update_quotas(self._request.quotas, client.limits, wall_ms()).values()
@@ -206,7 +214,10 @@ class _Poll:
         """
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):
-                return [*await self._list_changed(), *due, *await self._list_on_moved_bases()]
+                return [
+                    *_alternate(await self._list_changed(), due),
+                    *await self._list_on_moved_bases(),
+                ]
         except _READ_ERRORS as error:
             if isinstance(error, ForgeError) and error.status == HTTPStatus.FORBIDDEN:
                 raise
@@ -356,6 +367,8 @@ class _Poll:
         """
         if not target.can_wait or target.snapshot is None or facts.pull is None:
             return False
+        if target.snapshot.has_postponed_checks:  # or steady comments would hide a rerun
+            return False
         known = target.snapshot.status
         has_ended = known.checks in _ENDED_CHECKS and not known.running
         has_same_base = known.pull is not None and known.pull.base == facts.pull.base
@@ -437,6 +450,13 @@ def _describe_error(error: Exception) -> str:
 def _has_ended(snapshot: Snapshot | None) -> bool:
     """Whether the last poll has found the pull request closed or merged."""
     return snapshot is not None and not snapshot.status.is_open
+
+
+def _alternate(changed: list[PollTarget], due: list[PollTarget]) -> list[PollTarget]:
+    """Return a changed pull request and a due one in turn. One that is both counts as changed."""
+    numbers = {target.number for target in changed}
+    unchanged = [target for target in due if target.number not in numbers]
+    return [target for target in chain(*zip_longest(changed, unchanged)) if target]
 
 
 def _deepen(target: PollTarget, depth: ReadDepth) -> PollTarget:

@@ -37,13 +37,15 @@ RECENT_MS: Final = 120_000  # for this long after a change, further checks may s
 UNSURE_MS: Final = 10 * 60_000  # the wait for a first check, or for the answer on a conflict
 RUNNING_MAX_MS: Final = 6 * 3_600_000  # after this long, running checks are no longer urgent
 RERUN_LEAD_MS: Final = 60_000  # checks that may be rerun count as this much more overdue
+POSTPONED_LEAD_MS: Final = 180_000  # likewise, checks that the last reading has postponed
 CUT_SHORT_INTERVAL_S: Final = 10.0  # after a poll that has left something due
 CLOSED_INTERVAL_MS: Final = 3_600_000  # the list does not show a merge of a closed pull request
 MISSING_MAX_MS: Final = 86_400_000  # from the notice that the forge lacks a pull request
 CHILD_TIMEOUT_S: Final = 90.0
 SPARE_REQUESTS_MAX: Final = 100  # the top of the budget, for readings that can wait or are not due
 BATCH_REQUESTS: Final = 50  # awaited after a poll was cut short, because each has overhead
-POSTPONED_MAX_MS: Final = 180_000  # a reading waits for spare requests at most this long
+ROUND_MIN_MS: Final = 90_000  # between two turns of one pull request
+ROUND_MS_PER_PULL: Final = 3600  # so that the turns of many leave requests for their changes
 READING_REQUESTS: Final = 5  # roughly, for a pull request and its checks
 
 _log = logs.get("cowboy.runner")
@@ -175,7 +177,7 @@ class Poller:
         records = [one for one in records if not self._failures.is_backing_off(one.number)]
         if not (records and self.route["token"]):  # the runner's own check reports the token
             return QUIET_INTERVAL_S
-        depths = [await self._choose_depth(record) for record in records]
+        depths = await self._choose_depths(records)
         request = self._build_request(records, depths)
         if request.uses_list:  # which shows for free whether a long closed one is open again
             closed = [one for one in self._list_stored() if one.is_long_closed]
@@ -200,22 +202,42 @@ class Poller:
         """Return the seconds until the next poll.
 
         The interval is short while anything is due to be read, and ends when news is due to be
-        sent.
+        sent or a pull request has its turn.
         """
         records = self.list_records()
-        is_active = any([await self._choose_depth(record) for record in records])
+        is_active = any(await self._choose_depths(records))
         interval_s = ACTIVE_INTERVAL_S if is_active else QUIET_INTERVAL_S
         if self._is_behind:
             interval_s = min(interval_s, CUT_SHORT_INTERVAL_S)
         now_ms = wall_ms()
+        round_ms = self._choose_round_ms(records)
         for record in records:
+            turn_in_s = (record.read_ms + round_ms - now_ms) / 1000
+            if turn_in_s > 0 and not record.is_closed:
+                interval_s = min(interval_s, max(turn_in_s, CUT_SHORT_INTERVAL_S))
             reread_ms = record.snapshot.reread_ms if record.snapshot else 0
             for due_ms in (reread_ms, *event_rules.list_unreported(record).values()):
                 if due_ms > now_ms:
                     interval_s = min(interval_s, (due_ms - now_ms) / 1000)
         return interval_s
 
-    async def _choose_depth(self, record: PullRecord) -> ReadDepth:
+    def _uses_list(self, records: Sequence[PullRecord]) -> bool:
+        return len(records) > 1 + self._list_requests
+
+    def _choose_round_ms(self, records: Sequence[PullRecord]) -> float:
+        """Return the time after which each open pull request is read, whatever the others do."""
+        if not self._uses_list(records):  # each poll reads them all
+            return math.inf
+        open_count = sum(not record.is_closed for record in records)
+        round_ms = max(ROUND_MIN_MS, open_count * ROUND_MS_PER_PULL)
+        # On the other forges, a reading takes about twice as many requests.
+        return round_ms if self.route["kind"] == "gitea" else 2 * round_ms
+
+    async def _choose_depths(self, records: Sequence[PullRecord]) -> list[ReadDepth]:
+        round_ms = self._choose_round_ms(records)
+        return [await self._choose_depth(record, round_ms) for record in records]
+
+    async def _choose_depth(self, record: PullRecord, round_ms: float) -> ReadDepth:
         """Return how much of this pull request the next poll must read.
 
         One that the agent is working on needs nothing once its last change is read, because its
@@ -226,6 +248,8 @@ class Poller:
         if self._failures.refusal or self._is_failing(record):
             return ReadDepth.ALL  # only a whole reading can prove that the fault has ended
         depth = _find_due_depth(record)
+        if _has_turn(record, round_ms):
+            depth = max(depth, ReadDepth.CHECKS)
         if depth and record.is_read_since_change and await self._context.may_be_in_use(record):
             return ReadDepth.NOTHING
         return depth
@@ -236,6 +260,16 @@ class Poller:
             return True
         return self._failures.is_failing(record.number)
 
+    def _can_wait(self, record: PullRecord, round_ms: float) -> bool:
+        """Whether a pull request that is listed as unchanged may wait for spare requests.
+
+        It may until its turn, if it was read since its last push and no news waits for a reading.
+        """
+        if self._is_failing(record) or _has_turn(record, round_ms):
+            return False
+        has_urgent_news = _list_due_kinds(record) - {event_rules.ConditionKind.REVIEW}
+        return record.is_read_since_change and not has_urgent_news
+
     def _build_request(
         self, records: Sequence[PullRecord], depths: Sequence[ReadDepth]
     ) -> PollRequest:
@@ -243,11 +277,12 @@ class Poller:
 
         With more than a few, it is cheaper to list them first and skip the unchanged ones. Readings
         that may find nothing new then use only the top of the budget, so that requests are left
-        for real changes.
+        for real changes. That holds only until it is their turn.
         """
-        uses_list = len(records) > 1 + self._list_requests
+        uses_list = self._uses_list(records)
         least = ReadDepth.NOTHING if uses_list else ReadDepth.CHECKS
         may_postpone = uses_list and not self._failures.refusal
+        round_ms = self._choose_round_ms(records)
         budget = self._context.budgets.read(self.route)
         available = int(budget.level)
         return PollRequest(
@@ -258,7 +293,7 @@ class Poller:
                     record.snapshot,
                     max(depth, least),
                     self._is_failing(record),
-                    can_wait=may_postpone and _can_wait(record) and not self._is_failing(record),
+                    can_wait=may_postpone and self._can_wait(record, round_ms),
                 )
                 for record, depth in zip(records, depths, strict=True)
             ],
@@ -400,7 +435,7 @@ def _rank_record(record: PullRecord) -> int:
     show a rerun. So do checks that the last reading has postponed.
     """
     if record.snapshot and record.snapshot.has_postponed_checks:
-        return record.read_ms - POSTPONED_MAX_MS
+        return record.read_ms - POSTPONED_LEAD_MS
     checks = record.snapshot.status.checks if record.snapshot else None
     may_be_rerun = checks in (
         ChecksResult.FAILED,
@@ -420,13 +455,14 @@ def _list_due_kinds(record: PullRecord) -> set[event_rules.ConditionKind]:
     return {event_rules.find_kind(one) for one, due_ms in unreported.items() if due_ms <= now_ms}
 
 
-def _can_wait(record: PullRecord) -> bool:
-    """Whether a pull request that is listed as unchanged may wait for spare requests.
+def _has_turn(record: PullRecord, round_ms: float) -> bool:
+    """Whether an open pull request has been unread for a whole round.
 
-    It may if it was read not long ago and since its last push, and no news waits for that reading.
+    Even a quiet one needs its turn, because the list of open pull requests does not show checks.
     """
-    is_recent = record.is_read_since_change and wall_ms() - record.read_ms < POSTPONED_MAX_MS
-    return is_recent and _list_due_kinds(record) <= {event_rules.ConditionKind.REVIEW}
+    if record.snapshot and record.snapshot.has_postponed_checks:
+        round_ms /= 3  # its checks are older than its last reading
+    return not record.is_closed and wall_ms() - record.read_ms >= round_ms
 
 
 def _find_due_depth(record: PullRecord) -> ReadDepth:

@@ -114,6 +114,36 @@ async def test_twenty_changes_at_once_are_told_within_two_minutes(follow, kind, 
     assert following.waves.find_longest_delay_s() <= 120
 
 
+@pytest.mark.parametrize(
+    ("count", "busy", "limit_s"),
+    [
+        pytest.param(25, 15, 120, marks=in_ci),
+        pytest.param(50, 38, 300, marks=in_ci),
+    ],
+)
+async def test_a_quiet_pull_request_gets_its_turn_beside_busy_ones(follow, count, busy, limit_s):
+    following = await follow(ForgejoMock, count)
+    forge = following.forge
+    quiet = following.waves.numbers[busy:]
+
+    def set_checks(numbers, state):
+        for number in numbers:
+            forge.set_check(forge.read_branch(f"corral/{number}"), "unit", state)
+
+    async def comment_for(seconds):
+        for _ in range(seconds // 30):
+            for number in range(1, busy + 1):
+                forge.add_comment(number, "visitor", "Me too")
+            await following.run_for(30)
+
+    set_checks(range(1, busy + 1), "pending")
+    await following.run_for(limit_s + 60)
+    await comment_for(60)
+    set_checks(quiet, "failure")
+    await comment_for(limit_s)
+    assert set(following.waves.told_ms) == {(number, ConditionKind.FAILED) for number in quiet}
+
+
 @in_ci
 async def test_a_rerun_is_told_though_reviews_have_used_up_the_spare_requests(follow):
     following = await follow(GitHubMock, 20)
