@@ -74,7 +74,12 @@ def build_parser(command_name: str) -> argparse.ArgumentParser:
     )
     add("--print-dir", action="store_true", help="print that directory and exit")
     add("--config", type=Path, metavar="FILE", help="use this corral.toml, now and from now on")
-    add("--check", action="store_true", help="validate and print the configuration, and exit")
+    add(
+        "--check",
+        dest="only_check",
+        action="store_true",
+        help="validate and print the configuration, and exit",
+    )
     add("--service", action="store_true", help="print no secrets or replies")
     parser.set_defaults(now=False)
     if command_name == "service install":
