@@ -1,7 +1,8 @@
 """Clone projects for conversations, and remove clones that hold no work when there are too many.
 
 A checkout is built and removed under a temporary name, so a directory with its real name is
-complete. Its ignored files go to `kept_files` before it is removed.
+complete. Its ignored files go to `kept_files` before it is removed. Several checkouts can be
+made and removed at once.
 """
 
 import asyncio
@@ -10,10 +11,11 @@ import os
 import secrets
 import time
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
@@ -29,6 +31,7 @@ from corral.runner.projects.clones.manifests import (
     remove_manifest,
     write_manifest,
 )
+from corral.runner.projects.clones.places import Places
 from corral.runner.projects.kept_files.store import KeptFiles, Restored
 from corral.runner.projects.lineage import Lineage
 from corral.runner.projects.merges.clone import UsedClone
@@ -85,24 +88,27 @@ class Checkouts:
         self._channels = directory.parent.parent
         self._is_busy = is_busy
         self._vacate = vacate
-        self._lock = asyncio.Lock()
+        self._places = Places(self.paths)
+        self._locks: WeakValueDictionary[Path, asyncio.Lock] = WeakValueDictionary()  # by checkout
+        self._temporary: set[Path] = set()  # that are being built or deleted
         self._used: set[Path] = set()  # since the current search for room began
         self._with_work: dict[Path, tuple[list[int], float]] = {}  # its versions, and an expiry
         self._unconfirmed: set[Path] = set()  # at the last attempt to remove them
-        self._keep_error = ""  # why the current search for room could not store ignored files
+        self._keep_errors: dict[Path, str] = {}  # why their ignored files could not be stored
 
     async def provide(self, request: CloneRequest, entry: Path | None = None) -> str:
         """Clone unless the checkout exists, and return any notes on a new one.
 
         Raises `AgentError`.
         """
-        if self.mark_used(request.checkout):
-            return ""
-        async with self._lock:
+        async with self._locks.setdefault(request.checkout, asyncio.Lock()):
+            if self.mark_used(request.checkout):
+                return ""
             try:
                 await self._remove_leftovers()
                 await self._make_room(is_for_issue=request.is_for_issue)
-                return await self._clone(request, entry or request.checkout)
+                with self._places.reserve(request.checkout):
+                    return await self._clone(request, entry or request.checkout)
             except CommandError as error:
                 await self._remove_leftovers()
                 detail = "the project could not be cloned; ask the operator, who can see the cause"
@@ -113,7 +119,8 @@ class Checkouts:
                 await self._remove_leftovers()
                 raise
             finally:
-                self.kept_files.trim()  # only now, or the new clone's own files might make room
+                if list(self._locks) == [request.checkout]:
+                    self.kept_files.trim()  # only now, or a new clone's own files might make room
 
     def locate(self, project: str, ident: str) -> Path:
         """`ident` is a UUID."""
@@ -195,16 +202,20 @@ class Checkouts:
         return True
 
     async def _clone(self, request: CloneRequest, entry: Path) -> str:
+        partial = self._new_temporary_path()
+        with self._hold_temporary({partial}):
+            return await self._build(request, entry, partial)
+
+    async def _build(self, request: CloneRequest, entry: Path, partial: Path) -> str:
         from corral.runner.projects.clones.cloning import create_clone
 
-        partial = self._new_temporary_path()
         description = await create_clone(self.git, request, partial)
         kept = self._find_kept(request, entry)
         restored = await self._restore(kept, partial, request.checkout) if kept else Restored()
         self.paths.link(entry, request.checkout)
         with contextlib.suppress(CommandError):  # after a power cut, files must not look edited
             await self.git.run("sync", "-f", str(partial))
-        partial.rename(request.checkout)
+        partial.rename(request.checkout)  # noqa: ASYNC240  the runner has no threads
         _log.info("checkout_created", path=str(request.checkout))
         crashpoint(crashpoints.CLONED)
         if kept:
@@ -231,29 +242,31 @@ class Checkouts:
 
         An issue task leaves one further place free, and removes no chat's clone.
         """
-        entries = self.paths.list_existing()
-        needed = 2 if is_for_issue else 1
-        excess = len(entries) + needed - self._plan.checkouts_max
-        if excess <= 0:
+        places = self._places
+        taken_max = self._plan.checkouts_max - (2 if is_for_issue else 1)
+        if places.count_taken() <= taken_max:
             return
-        if is_for_issue:
-            entries = {path: entry for path, entry in entries.items() if not self._is_chats(entry)}
-        expendable = {path for path, entry in entries.items() if self._is_expendable(path, entry)}
-        checkouts = sorted(entries, key=lambda path: path.lstat().st_mtime_ns)
-        checkouts.sort(key=lambda path: path not in expendable)
+        untried = self._list_removable(is_for_issue=is_for_issue)
         now_s = time.monotonic()
         self._with_work = {path: kept for path, kept in self._with_work.items() if kept[1] > now_s}
-        self._keep_error = ""
+        keep_error = ""
         deadline_s = asyncio.get_running_loop().time() + REMOTES_TIMEOUT_S
-        for checkout in checkouts:
-            if excess > 0 and await self._remove_if_unused(checkout, entries[checkout], deadline_s):
-                excess -= 1
-        if excess > 0 and self._keep_error:
+        while (excess := places.count_taken() - taken_max) > 0 and (untried or places.removing):
+            checkout = next((path for path in untried if path not in places.removing), None)
+            if checkout is None:  # only another conversation's removal can still free a place
+                await places.wait_for_removal()
+                continue
+            entry = untried.pop(checkout)
+            if os.path.lexists(checkout):  # noqa: ASYNC240  the runner has no threads
+                with places.claim(checkout):
+                    await self._remove_if_unused(checkout, entry, deadline_s)
+                keep_error = self._keep_errors.pop(checkout, keep_error)
+        if excess > 0 and keep_error:
             detail = (
                 "no checkout can make room, because its ignored files could not be stored; "
                 "ask the operator to check the disk"
             )
-            raise AgentError(RunOutcome.START_FAILED, detail, self._keep_error)
+            raise AgentError(RunOutcome.START_FAILED, detail, keep_error)
         if excess > 0:
             detail = (
                 "all checkouts are in use or have work that the remote did not confirm; "
@@ -261,6 +274,16 @@ class Checkouts:
                 "or raise checkouts_max"
             )
             raise NoRoomError(RunOutcome.START_FAILED, detail, f"checkouts: {self.directory}")
+
+    def _list_removable(self, *, is_for_issue: bool) -> dict[Path, Path]:
+        """Return the clones that may make room with their entries, in the order of removal."""
+        entries = self.paths.list_existing()
+        if is_for_issue:
+            entries = {path: entry for path, entry in entries.items() if not self._is_chats(entry)}
+        expendable = {path for path, entry in entries.items() if self._is_expendable(path, entry)}
+        checkouts = sorted(entries, key=lambda path: path.lstat().st_mtime_ns)
+        checkouts.sort(key=lambda path: path not in expendable)
+        return {checkout: entries[checkout] for checkout in checkouts}
 
     async def _remove_if_unused(self, checkout: Path, entry: Path, deadline_s: float) -> bool:
         """Remove a checkout that is idle and has no unfinished work. Return whether it is gone."""
@@ -301,7 +324,7 @@ class Checkouts:
             if not os.path.lexists(checkout):  # noqa: ASYNC240  the operator has just deleted it
                 return True
             self.kept_files.discard(kept)
-            self._keep_error = f"{checkout}: {error}"
+            self._keep_errors[checkout] = f"{checkout}: {error}"
             _log.warning("ignored_files_not_kept", path=str(checkout), error=type(error).__name__)
             return False
         return True
@@ -369,10 +392,22 @@ class Checkouts:
         return True
 
     async def _remove_leftovers(self) -> None:
-        self.paths.remove_dangling()
-        if leftovers := [str(path) for path in self.directory.glob(f"{TEMPORARY_PREFIX}*")]:
-            with contextlib.suppress(CommandError):  # the next clone tries again
-                await self.git.run("rm", "-rf", "--", *leftovers)
+        """A clone that is being built keeps each path that begins with its temporary name."""
+        self.paths.remove_dangling(spared=self._places.building)
+        in_use = tuple(path.name for path in self._temporary)
+        temporary = self.directory.glob(f"{TEMPORARY_PREFIX}*")
+        if leftovers := {path for path in temporary if not path.name.startswith(in_use)}:
+            # After a failure, the next clone tries again.
+            with self._hold_temporary(leftovers), contextlib.suppress(CommandError):
+                await self.git.run("rm", "-rf", "--", *map(str, leftovers))
+
+    @contextlib.contextmanager
+    def _hold_temporary(self, paths: set[Path]) -> Iterator[None]:
+        self._temporary |= paths
+        try:
+            yield
+        finally:
+            self._temporary -= paths
 
     def _new_temporary_path(self) -> Path:
         return self.directory / f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}"

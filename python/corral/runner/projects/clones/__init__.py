@@ -1,6 +1,7 @@
 """Make a conversation's clone of a project. Start at `cloning`.
 
 clone_requests     the request for a clone; `clone_paths` says where it goes
+places             counts the clones, including those that are being made or removed
 bases              starts its branch at the remote's version of the base
 published_bases    finds a commit that the server has, if no base is set
 private_work       keeps the source's own work out of a clone for another home

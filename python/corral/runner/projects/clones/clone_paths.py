@@ -9,6 +9,7 @@ import contextlib
 import glob
 import os
 import re
+from collections.abc import Container
 from pathlib import Path
 from typing import Final
 
@@ -74,10 +75,11 @@ class ClonePaths:
         entry.unlink(missing_ok=True)
         entry.symlink_to(target)
 
-    def remove_dangling(self) -> None:
-        """Remove the entries and manifests of clones that are gone."""
+    def remove_dangling(self, spared: Container[Path] = ()) -> None:
+        """Remove the entries and manifests of clones that are gone, except those of `spared`."""
         for entry in self._list_entries():
-            self.remove_if_dangling(entry)
+            if self._follow(entry) not in spared:
+                self.remove_if_dangling(entry)
 
     def remove_if_dangling(self, entry: Path) -> None:
         clone = self._follow(entry)

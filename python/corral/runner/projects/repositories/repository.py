@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from corral.core.ids import digest
 from corral.runner.projects.repositories.git import NO_HOOKS, CommandError, Git
 from corral.runner.projects.repositories.git_settings import (
     ALLOW_BARE,
@@ -151,6 +152,7 @@ def _write_trust(git: Git, source: str, directory: Path) -> str:
         paths.append(str(linked))
     settings = [Setting("include.path", git.environment.get("GIT_CONFIG_SYSTEM", "/etc/gitconfig"))]
     settings += [Setting("safe.directory", path) for path in paths]
-    file = directory / ".gitconfig"
+    name = digest("corral.runner.trust/1", os.fsencode(source)).hex()
+    file = directory / ".trust" / name  # another project may be cloned at the same time
     write_durably(file, format_settings(settings))
     return str(file)
