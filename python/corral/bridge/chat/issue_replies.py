@@ -1,6 +1,7 @@
 """The Markdown of the reply to `!issue`. No I/O."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from corral.core.text import fit_code_span, join_paragraphs
@@ -14,6 +15,8 @@ WHICH_AGENT: Final = f"{_NOTHING}. This room has several agents, so mention the 
 HAS_FILES: Final = "Nothing was started, because `!issue` takes no files. Attach them to the issue."
 UNABLE: Final = _NOTHING + ", because {name} has no project with a token."
 SILENT: Final = _NOTHING + ", because {name} has not responded. Send the command again."
+NOT_CHOSEN: Final = f"{_NOTHING}, because the command before `!issue` has not taken effect."
+CHOICE_UNKNOWN: Final = f"{_NOTHING}. Send `!issue` in a message of its own to this agent."
 WAITS_FOR_AGENT: Final = (
     "{name} has not looked these issues up yet. I keep trying for an hour, and reply here. "
     "`!stop all` drops the command."
@@ -21,6 +24,8 @@ WAITS_FOR_AGENT: Final = (
 _FOOTER: Final = "`!issues` shows how they are doing, and `!stop all` stops them."
 
 OTHER_REPOSITORY: Final = "its link is not to this project's repository"
+NO_PROJECT: Final = f"{OTHER_REPOSITORY}, or to that of another project with a token"
+IS_PULL: Final = "it is a pull request"
 HAS_TASK: Final = "it already has an open task"
 TAKEN_ELSEWHERE: Final = "it is already taken"
 FULL: Final = "{limit} tasks already wait for this agent; send it again later"
@@ -28,11 +33,33 @@ _UNKNOWN: Final = "the git server gave no answer about it; send it again later"
 _STATES: Final = {
     IssueState.CLOSED: "it is closed",
     IssueState.MISSING: "there is no such issue",
-    IssueState.PULL_REQUEST: "it is a pull request",
+    IssueState.PULL_REQUEST: IS_PULL,
     IssueState.UNKNOWN: _UNKNOWN,
 }
 _TITLE_MAX_CHARS: Final = 80
+_MENTIONS_MAX: Final = 20
 _HAND_OVER_ERROR_S: Final = 10  # its time is early by as long as the query took
+
+
+@dataclass
+class Outcome:
+    """What a command came to.
+
+    `taken` has each project's lines of `format_taken`, and `refused` the issues for each reason.
+    """
+
+    taken: dict[str, list[str]] = field(default_factory=dict)
+    refused: dict[str, list[str]] = field(default_factory=dict)
+
+    def refuse(self, reason: str, number: int, other_project: str = "") -> None:
+        where = f" in `{fit_code_span(other_project)}`" if other_project else ""
+        self.refused.setdefault(reason, []).append(f"#{number}{where}")
+
+
+def ask_for_project(names: Sequence[str]) -> str:
+    """Return the reason for an issue that could be in several projects."""
+    choices = " or ".join(f"`{fit_code_span(name)}`" for name in names)
+    return f"do you mean it in {choices}? Choose one with `!project`, and send it again"
 
 
 def explain_entry(entry: Entry, handed_over_s: int) -> str | None:
@@ -49,10 +76,12 @@ def explain_entry(entry: Entry, handed_over_s: int) -> str | None:
     return None
 
 
-def format_taken(entry: Entry, *, continues: bool) -> str:
+def format_taken(entry: Entry, *, continues: bool, has_instructions: bool) -> str:
     words = [f"- #{entry.number}"]
     if title := fit_code_span(" ".join(entry.title.split())[:_TITLE_MAX_CHARS]).strip():
         words.append(f"`{title}`")
+    if has_instructions:
+        words.append("(with your instructions)")
     if continues:
         words.append("(continues the stopped task)")
     return " ".join(words)
@@ -62,18 +91,20 @@ def name_model(model: Model) -> str:
     return f"`{fit_code_span(model.name)}`" if model.name else "the agent's default"
 
 
-def format_reply(
-    project: str, taken: Sequence[str], refused: Mapping[str, Sequence[int]], model: Model
-) -> str:
-    """`taken` has the lines of `format_taken`, and `refused` the numbers for each reason."""
+def format_reply(outcome: Outcome, mentioned: Sequence[int], model: Model) -> str:
+    """`mentioned` has the issues that the command names only within text."""
     paragraphs = []
-    if taken:
+    for project, taken in outcome.taken.items():
         paragraphs.append("\n".join([f"Taken, in `{fit_code_span(project)}`:", *taken]))
-    if refused:
-        lines = ["Not taken:"]
-        for reason, numbers in refused.items():
-            lines += (f"- #{number}: {reason}." for number in numbers)
-        paragraphs.append("\n".join(lines))
-    if taken:
+    lines = []
+    for reason, names in outcome.refused.items():
+        lines += (f"- {name}: {reason.removesuffix('.')}." for name in names)
+    if mentioned:
+        numbers = ", ".join(f"#{number}" for number in mentioned[:_MENTIONS_MAX])
+        more = " and more" if len(mentioned) > _MENTIONS_MAX else ""
+        lines.append(f"- {numbers}{more}: only mentioned in your text.")
+    if lines:
+        paragraphs.append("\n".join(["Not taken:", *lines]))
+    if outcome.taken:
         paragraphs.append(f"Model: {name_model(model)}. {_FOOTER}")
     return join_paragraphs(*paragraphs)

@@ -67,6 +67,21 @@ def find_misplaced_command(typed: RoomText) -> Command | None:
     return command if command and parse_message(first_line).is_only_command() else None
 
 
+def split_issue_command(typed: RoomText) -> tuple[str, str] | None:
+    """Return a message's leading `!project` and `!model`, and the `!issue` that follows them."""
+    calls = typed.parsed.calls
+    choosers = (commands.PROJECT, commands.MODEL)
+    if typed.has_prefix or not calls:
+        return None
+    if not all(call.command in choosers and call.argument for call in calls):
+        return None
+    command = correct_spelling(typed.parsed.request)
+    call = parse_message(command).find(commands.ISSUE)
+    if call is None or call.text != command or not call.argument:
+        return None
+    return "".join(call.text for call in calls), command
+
+
 def _find_bridge_command(text: str) -> Command | None:
     command = read_room_text(correct_spelling(text)).first
     return command if command and command.handler is Handler.BRIDGE else None

@@ -96,7 +96,8 @@ async def _list_commands(
     return {
         ghost: kind
         for ghost, kind in kinds.items()
-        if ghost not in recipients or kind == NoticeKind.SCHEDULE  # `!new TEXT` is a request too
+        # `!new TEXT` is a request too.
+        if ghost not in recipients or kind in (NoticeKind.SCHEDULE, NoticeKind.ISSUE)
     }
 
 

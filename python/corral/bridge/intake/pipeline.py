@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from corral.bridge import ids
 from corral.bridge.chat import issue_replies, keywords, stop_phrases
+from corral.bridge.chat.room_text import split_issue_command
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
     ANSWERED_BY,
@@ -18,7 +19,7 @@ from corral.bridge.incoming import (
     RoomNotice,
 )
 from corral.bridge.intake.commands import offers, retries, task_messages, typos, unclear_messages
-from corral.bridge.intake.parsing import quotes
+from corral.bridge.intake.parsing import mentions, quotes
 from corral.bridge.intake.rooms import visibility
 from corral.bridge.intake.stages import access, intents, prompts, recipients
 from corral.bridge.intake.stages.facts import Batch, Facts
@@ -120,10 +121,12 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     if refusal or isinstance(intent, Stop):
         return [_refuse(batch, facts.message.to(recipient.ghost, facts.text), refusal)]
     is_stop = isinstance(intent, Command) and intent.command is commands.CANCEL
-    if not is_stop:
-        explanation = await unclear_messages.explain_message(batch, facts, recipient.ghost)
-        if explanation:
-            return [_explain_unclear(batch, facts, recipient.ghost, explanation)]
+    if results := await _resolve_choice_and_issue(batch, facts, recipient):
+        return results
+    if not is_stop and (
+        why := await unclear_messages.explain_message(batch, facts, recipient.ghost)
+    ):
+        return [_explain_unclear(batch, facts, recipient.ghost, why)]
     if facts.is_stop and await _stops_background_work(batch, facts, recipient, intent):
         intent = Command(facts.text, commands.CANCEL)
     if isinstance(intent, Command) and intent.command is commands.RETRY:
@@ -249,6 +252,8 @@ async def _resolve_command(
         return replace(RoomNotice.in_reply(NoticeKind.NOW, request), refers_to=request.reply_to)
     if intent.command is commands.ISSUE:
         return _resolve_issue(facts, request)
+    if intent.command is commands.ISSUES and (argument := facts.typed.parsed.calls[0].argument):
+        return typos.make_hint(facts, request.ghost, issue_arguments.offer_command(argument))
     if intent.command in schedule_commands.COMMANDS:
         if is_creation(request.text):
             request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)
@@ -258,13 +263,37 @@ async def _resolve_command(
 
 def _resolve_issue(facts: Facts, request: Mention) -> RoomNotice:
     """Return the notice that stores `!issue`, or a hint, after which an edit can correct it."""
-    arguments = issue_arguments.parse_command(request.text)
+    text = issue_arguments.restore_links(request.text, mentions.list_links(facts.message.content))
+    arguments = issue_arguments.parse_command(text)
     if isinstance(arguments, str):
         return typos.make_hint(facts, request.ghost, arguments)
     if request.attachments:
         return typos.make_hint(facts, request.ghost, issue_replies.HAS_FILES)
     notice = RoomNotice.in_reply(NoticeKind.ISSUE, request)
-    return replace(notice, command=request)
+    return replace(notice, command=replace(request, text=issue_arguments.normalise_command(text)))
+
+
+async def _resolve_choice_and_issue(
+    batch: Batch, facts: Facts, recipient: Recipient
+) -> list[Classified]:
+    """Return the request for `!project` or `!model`, and the `!issue` that waits for its result.
+
+    Empty if the message is of another form.
+    """
+    parts = split_issue_command(facts.typed)
+    if parts is None:
+        return []
+    card = await batch.cards.find(recipient.ghost)
+    if card and card.agent_kind not in commands.ISSUE.agents:
+        return []
+    choices, command = parts
+    intent = Request(choices.strip(), may_answer=False)
+    request = await _compose_within_limits(batch, facts, recipient, intent)
+    if not isinstance(request, Mention):
+        return [request]
+    same_lines = "\n" * choices.count("\n") + command  # a question names a line
+    notice = _resolve_issue(facts, replace(request, text=same_lines))
+    return [request, notice] if notice.command else [notice]
 
 
 async def _resolve_retry(

@@ -2,7 +2,8 @@
 
 A task is a row in `ledger.issue_tasks`, and gets a job only when its agent has room. Its path is:
 
-    1. command        runs `!issue`, as parsed by `arguments`, and accepts a task for each issue
+    1. command        runs `!issue`, as parsed by `arguments` and `references`, and accepts a task
+                      for each issue, in the project that `placement` finds
        label_events   accepts a task by label, for the person and chat that `label_owners` finds
     2. scheduler      gives a waiting task its job
     3. endings        settles a task that has no open job, and tells its owner

@@ -1,62 +1,261 @@
-"""Parse what follows `!issue`: numbers or links, and perhaps a colon and instructions. No I/O."""
+"""Parse what follows `!issue`: lines of issues, each perhaps with instructions. No I/O.
 
+| A line, after any bullet or list number | Is |
+| --- | --- |
+| only issues | a group without instructions |
+| issues, a colon or a dash, and text | a group with its own instructions |
+| a colon and text | the instructions of the groups just above that have none |
+| other text, below instructions | more of those |
+| anything else | a question to the sender, and nothing starts |
+
+So each number is an issue, a list's number, or part of a task's instructions. A reply must not
+repeat anybody's text, so a question names the line by its number.
+"""
+
+import itertools
 import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from corral.core.chat.grammar import parse_message
+from corral.bridge.issues.references import (
+    COLON,
+    DASHES,
+    DECORATION,
+    HASH,
+    Reference,
+    TooManyError,
+    find_mentions,
+    is_missing_link,
+    scan_line,
+)
 from corral.core.wire.issues import NUMBERS_MAX
-from corral.core.wire.values import NUMBER_MAX
 
 USAGE: Final = (
     "Nothing was started. Write the issues' numbers or links, and any instructions after a colon: "
     "`!issue 12 15: add tests`. `!issues` lists the tasks."
 )
 TOO_MANY: Final = f"Nothing was started, because `!issue` takes at most {NUMBERS_MAX} issues."
+_WHICH_ISSUES: Final = (
+    "Nothing was started. Which issues do you mean {where}? Write their numbers, ranges or links, "
+    "and any instructions after a colon: `!issue 12 15-18: add tests`."
+)
+_ISSUE_OR_TEXT: Final = (
+    "Nothing was started. Is {number} {where} an issue to do, or part of the instructions? "
+    "Give an issue a line of its own, as in `#{number}: add tests`. Or reword the instructions."
+)
+_WHOSE_TEXT: Final = (
+    "Nothing was started. Which issues is the text {where} for? Write it after their numbers and "
+    "a colon: `12 15: add tests`."
+)
+_LIST_NUMBER: Final = (
+    "Nothing was started. Is {number} {where} an issue, or only the number of a list's item? "
+    "Write an issue as `#{number}`, and start a list at 1."
+)
+_NOT_A_LIST: Final = (
+    "Nothing was started. Did you mean `!issue {numbers}`, which hands issues over? "
+    "`!issues` alone lists the tasks."
+)
 
-_SEPARATOR: Final = re.compile(r"(?:[\s,;&\uff0c\u3001]++|and\b)*+", re.IGNORECASE)
-_NUMBER: Final = re.compile(r"#?(?P<number>[0-9]{1,10}+)")
-_LINK: Final = re.compile(
-    r"<?https?://(?P<repository>[^\s<>,?#]{1,400}?)(?:/-)?/(?:issues|work_items)/"
-    r"(?P<number>[0-9]{1,10}+)/?(?:[?#][^\s<>,:]*+)?>?",
+_COMMAND: Final = re.compile(rf"\A[^\S\n]*+!issue(?![\w-])[^\S\n]*+{COLON}?", re.IGNORECASE)
+_BULLET: Final = re.compile(
+    rf"\s*+(?:[{DASHES}\u2022\u2023\u2043\u00b7\u25a0-\u25ff\u30fb]\ufe0f?|[*+](?=\s))?"
+    r"\s*+(?:\[[ xX]\](?!\())?\s*+"
+)
+_ITEM_NUMBER: Final = re.compile(
+    rf"\(?(\d{{1,9}}+)(?:\\?[.)\uff0e\uff09](?:\s++(?=\S)|(?={HASH}|[^\W\d]))|\ufe0f?\u20e3\s*+)"
+)
+_EMPTY_ITEM: Final = re.compile(r"(\d{1,9}+)[.)]\s*+\Z")
+_LINE_END: Final = re.compile(rf"(?:[.!\u3002\uff01]|\s|{DECORATION})*+\Z")
+_TEXT_START: Final = re.compile(rf"{COLON}(?:[*_]++(?=\s|\Z))?|[{DASHES}]{{1,2}}+(?=\s++\D)")
+_OPEN_LIST: Final = (",", "\uff0c", "\u3001", "&", " and")
+# Within instructions, what looks like the start of another issue's.
+_NEXT_GROUP: Final = re.compile(
+    rf"(?:(?:{HASH}|/issues/|/work_items/)(\d{{1,10}}+)"
+    rf"|(?:[,;.]|\band|\bissue)\s(\d{{1,10}}+)){DECORATION}{{0,3}}+\s?{COLON}(?!\d)",
     re.IGNORECASE,
 )
-_END: Final = re.compile(r"[.!]?\s*+\Z|[:\uff1a]")
-
-
-class Reference(NamedTuple):
-    """An issue as it was written. Only a link has a `repository`, which is its host and path."""
-
-    number: int
-    repository: str = ""
-
-    def may_be_in(self, repository_url: str) -> bool:
-        address = repository_url.partition("://")[2].rstrip("/")
-        return not self.repository or self.repository.casefold() == address.casefold()
+_CODE_SPAN: Final = re.compile(r"`[^`]*+`")
+_FENCE: Final = "```"
+_LINKS_MAX: Final = 4 * NUMBERS_MAX
 
 
 class Arguments(NamedTuple):
-    references: tuple[Reference, ...]
-    instructions: str
+    """`issues` has each one's instructions. The numbers in `mentioned` stand only within text."""
+
+    issues: dict[Reference, str]
+    mentioned: tuple[int, ...] = ()
 
 
 def parse_command(message: str) -> Arguments | str:
     """Return the arguments of a whole `!issue` message, or the Markdown that says what is wrong."""
-    text = parse_message(message).calls[-1].argument
-    references: dict[Reference, None] = {}
+    lines = message.splitlines()
+    parser = _Parser(has_lines=len(lines) > 1)
+    try:
+        for number, line in enumerate(lines, 1):
+            parser.read_line(_COMMAND.sub("", line), number)
+        return parser.finish()
+    except TooManyError:
+        return TOO_MANY
+    except _UnclearError as error:
+        return str(error)
+
+
+def normalise_command(message: str) -> str:
+    """Return the command with a space after its name, without which release 0.11 finds none."""
+    return _COMMAND.sub("!issue ", message.lstrip())
+
+
+def offer_command(argument: str) -> str:
+    """Return the reply to an `!issues` with an argument, which never hands anything over."""
+    arguments = parse_command(f"!issue {argument}")
+    numbers = "12 15"
+    if isinstance(arguments, Arguments):
+        is_plain = not any(one.repository or text for one, text in arguments.issues.items())
+        numbers = " ".join(str(one.number) for one in arguments.issues) if is_plain else "…"
+    return _NOT_A_LIST.format(numbers=numbers)
+
+
+def restore_links(message: str, links: Iterable[tuple[str, str]]) -> str:
+    """Write into the text the links to issues that only its HTML has. Each is a URL and a label."""
     position = 0
-    while True:
-        separator = _SEPARATOR.match(text, position)
-        start = separator.end() if separator else position
-        if end := _END.match(text, start):
-            break
-        match = _NUMBER.match(text, start) or _LINK.match(text, start)
-        is_joined = bool(references) and start == position
-        if match is None or is_joined or not 1 <= int(match["number"]) <= NUMBER_MAX:
-            return USAGE
-        references[Reference(int(match["number"]), match.groupdict().get("repository", ""))] = None
-        if len(references) > NUMBERS_MAX:
-            return TOO_MANY
-        position = match.end()
-    if not references:
-        return USAGE
-    return Arguments(tuple(references), text[end.end() :].strip())
+    for url, shown in itertools.islice(links, _LINKS_MAX):
+        label = shown.strip()
+        if not is_missing_link(url, message):
+            continue
+        found = re.compile(rf"(?<!\w){re.escape(label)}(?!\w)").search(message, position)
+        if label and found:
+            link = f"[{re.sub(r'[][]', '', label)}]({url})"
+            message = message[: found.start()] + link + message[found.end() :]
+            position = found.start() + len(link)
+    return message
+
+
+def join_instructions(earlier: str, later: str) -> str:
+    """Return the instructions of an issue that a command names twice."""
+    return "\n\n".join(dict.fromkeys(filter(None, (earlier, later))))
+
+
+class _UnclearError(ValueError):
+    """A line has no certain meaning. The message is the question."""
+
+
+@dataclass
+class _Group:
+    references: list[Reference]
+    lines: list[str] = field(default_factory=list)  # of its instructions; empty without a colon
+
+
+class _Parser:
+    """Reads one command line by line. Its methods raise `_UnclearError` and `TooManyError`."""
+
+    def __init__(self, *, has_lines: bool) -> None:
+        self._has_lines = has_lines
+        self._groups: list[_Group] = []
+        self._seen: set[Reference] = set()
+        self._mentioned: list[int] = []
+        self._where = ""
+        self._item_numbers = {0}  # of the lists so far, which may be nested
+        self._is_list_open = False  # the last line has ended with a comma
+        self._is_in_code = False
+
+    def read_line(self, line: str, line_number: int) -> None:
+        self._where = f"in line {line_number}" if self._has_lines else "here"
+        text = self._groups[-1].lines if self._groups else []
+        is_fence = line.lstrip().startswith(_FENCE)
+        if text and (self._is_in_code or is_fence or not line.strip()):
+            self._add_text(line)
+            return
+        if is_fence and not line.strip("` "):
+            return
+        scan = scan_line(self._remove_marker(line))
+        text_start = _TEXT_START.match(scan.rest)
+        if scan.references:
+            if not (text_start or _LINE_END.match(scan.rest)):
+                question = _ISSUE_OR_TEXT if text else _WHICH_ISSUES
+                raise self._ask(question, scan.references[-1].number)
+            self._add_group(scan.references)
+            self._mentioned += scan.mentioned
+            self._is_list_open = not text_start and line.rstrip().endswith(_OPEN_LIST)
+        elif text:
+            self._continue_text(line)
+            return
+        elif text_start and self._groups:
+            self._merge_bare_groups()
+        elif not _LINE_END.match(scan.rest):
+            is_prose = self._groups and not any(map(str.isdecimal, scan.rest))
+            raise self._ask(_WHOSE_TEXT if is_prose else _WHICH_ISSUES)
+        if text_start:
+            self._start_text(scan.rest[text_start.end() :])
+
+    def finish(self) -> Arguments | str:
+        issues: dict[Reference, str] = {}
+        for group in self._groups:
+            text = "\n".join(group.lines).strip()
+            for reference in group.references:
+                issues[reference] = join_instructions(issues.get(reference, ""), text)
+        numbers = {reference.number for reference in issues}
+        mentioned = dict.fromkeys(one for one in self._mentioned if one not in numbers)
+        return Arguments(issues, tuple(mentioned)) if issues else USAGE
+
+    def _remove_marker(self, line: str) -> str:
+        """Return the line without its bullet, and without a number that continues a list."""
+        if bullet := _BULLET.match(line):
+            line = line[bullet.end() :]
+        empty = _EMPTY_ITEM.match(line)  # a phone adds it after the last one
+        if empty and self._groups and int(empty[1]) - 1 in self._item_numbers:
+            if int(empty[1]) == 1:
+                raise self._ask(_LIST_NUMBER, 1)
+            return ""
+        item = _ITEM_NUMBER.match(line)
+        if item is None:
+            return line
+        number = int(item[1])
+        if number - 1 not in self._item_numbers:
+            raise self._ask(_LIST_NUMBER, number)
+        self._item_numbers.add(number)
+        return line[item.end() :]
+
+    def _add_group(self, references: list[Reference]) -> None:
+        self._seen.update(references)
+        if len(self._seen) > NUMBERS_MAX:
+            raise TooManyError
+        if self._is_list_open:
+            self._groups[-1].references += references
+        else:
+            self._groups.append(_Group(references))
+
+    def _merge_bare_groups(self) -> None:
+        merged = self._groups.pop()
+        while self._groups and not self._groups[-1].lines:
+            merged.references[:0] = self._groups.pop().references
+        self._groups.append(merged)
+
+    def _start_text(self, text: str) -> None:
+        self._is_list_open = False
+        scan = scan_line(text)
+        if scan.references and _LINE_END.match(scan.rest):  # "1: #901", or "12:15"
+            raise self._ask(_ISSUE_OR_TEXT, scan.references[0].number)
+        self._add_text(text)
+
+    def _continue_text(self, line: str) -> None:
+        """A paragraph below several groups may be meant for all of them."""
+        *earlier, last = self._groups[-1].lines
+        is_paragraph = bool(earlier) and not last.strip() and not line[0].isspace()
+        if is_paragraph and len(self._groups) > 1:
+            raise self._ask(_WHOSE_TEXT)
+        self._add_text(line)
+
+    def _add_text(self, text: str) -> None:
+        self._groups[-1].lines.append(text)
+        if text.count(_FENCE) % 2:
+            self._is_in_code = not self._is_in_code
+        if self._is_in_code:
+            return
+        prose = _CODE_SPAN.sub("", text)
+        if other := _NEXT_GROUP.search(prose):
+            raise self._ask(_ISSUE_OR_TEXT, int(other[1] or other[2]))
+        self._mentioned += find_mentions(text)
+
+    def _ask(self, question: str, number: int = 0) -> _UnclearError:
+        return _UnclearError(question.format(where=self._where, number=number))

@@ -6,18 +6,19 @@ It runs when its room notice is due, and again after a kill.
 
 import asyncio
 import contextlib
-from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from corral.bridge import crashpoints, ports
+from corral.bridge import crashpoints, ids, ports
 from corral.bridge.a2a import content
 from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import issue_replies
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch
+from corral.bridge.domain import Reason
 from corral.bridge.issues.arguments import Arguments, parse_command
+from corral.bridge.issues.placement import Placement, place_issues
 from corral.bridge.ledger.issue_tasks import issues
 from corral.bridge.ledger.issue_tasks.issue_commands import SQL
 from corral.bridge.ledger.issue_tasks.issues import Acceptance, IssueRequest
@@ -29,6 +30,7 @@ from corral.bridge.matrix.homes import list_same_home
 from corral.core.crashpoints import crashpoint
 from corral.core.ids import hex_id
 from corral.core.wire import issues as wire
+from corral.core.wire.chats import Chat
 from corral.core.wire.issues import Entry, IssueState, Report
 
 ANNOUNCE_AFTER_S: Final = 30.0
@@ -37,6 +39,14 @@ RETRY_S: Final = 0.5
 QUERIES_MAX: Final = 3  # a runner that is killed fails the query that it has
 
 Row = Mapping[str, Any]
+
+
+class _Findings(NamedTuple):
+    """What the runner says about a command's issues. `reports` are by project."""
+
+    chat: Report  # about the chat's own project
+    placement: Placement
+    reports: Mapping[str, Report]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -58,14 +68,14 @@ class IssueCommand:
         room = await self.directory.get(row["room_id"], 0.0)  # who is there decides the home
         if not isinstance(room, Room):
             return room
-        report = await self._wait_for_report(row, room, arguments)
-        if isinstance(report, str):
-            return await self._refuse(row, report)
-        if report.refusal:
-            return await self._refuse(row, report.refusal)
+        findings = await self._wait_for_findings(row, room, arguments)
+        if isinstance(findings, str):
+            return await self._refuse(row, findings)
+        if findings.chat.refusal and findings.reports.keys() <= {findings.chat.project}:
+            return await self._refuse(row, findings.chat.refusal)
         if self.policy.access_refusal(row["sender"], row["room_id"], row["ghost"]):
             return await self._refuse(row, issue_replies.NO_ACCESS)
-        return await self._accept(row, arguments, report)
+        return await self._accept(row, arguments, findings)
 
     async def _refuse(self, row: Row, text: str) -> str | None:
         await self.queries.ledger.execute(SQL["finish"], row["notice_id"], text)
@@ -77,8 +87,10 @@ class IssueCommand:
         reply: str | None = stored["body"]
         return reply
 
-    async def _wait_for_report(self, row: Row, room: Room, arguments: Arguments) -> Report | str:
-        """Return the report or a refusal. The sender is told if that takes long."""
+    async def _wait_for_findings(
+        self, row: Row, room: Room, arguments: Arguments
+    ) -> _Findings | str:
+        """Return the findings or a refusal. The sender is told if that takes long."""
         name = self.names.get(row["ghost"], row["ghost"])
         asking = asyncio.create_task(self._ask_agent(row, room, arguments))
         try:
@@ -93,7 +105,7 @@ class IssueCommand:
         finally:
             asking.cancel()
 
-    async def _ask_agent(self, row: Row, room: Room, arguments: Arguments) -> Report | str:
+    async def _ask_agent(self, row: Row, room: Room, arguments: Arguments) -> _Findings | str:
         ghost = row["ghost"]
         if ghost not in self.names:
             return issue_replies.UNABLE
@@ -113,23 +125,61 @@ class IssueCommand:
             place=identify_place(ghost, key),
             lineage=conversation["lineage"] or "",
         )
-        numbers = list(dict.fromkeys(reference.number for reference in arguments.references))
         context_id = conversation["context_id"]
-        identity = (row["notice_id"], context_id or "", chat.encode())
+        numbers = dict.fromkeys(reference.number for reference in arguments.issues)
+        report = await self._query(row, chat, context_id, numbers)
+        if report is None:
+            return issue_replies.SILENT
+        if refusal := await self._check_choice(row, report):
+            return refusal
+        placement = place_issues(arguments.issues, report)
+        reports = {}
+        for project, placed in placement.projects.items():
+            found: Report | None = report
+            if project != report.project:
+                found = await self._query(row, chat, context_id, placed, project)
+            if found is None:
+                return issue_replies.SILENT
+            reports[project] = found
+        return _Findings(report, placement, reports)
+
+    async def _check_choice(self, row: Row, report: Report) -> str | None:
+        """Return a refusal if a `!project` or `!model` in the same message may have failed."""
+        job_id = ids.job(row["reply_to"], row["ghost"])
+        job = await self.queries.ledger.fetchrow(SQL["choice"], job_id)
+        if job is None:
+            return None
+        if report.refused_choices is None:
+            return issue_replies.CHOICE_UNKNOWN
+        if job["reason"] != Reason.ANSWERED or job_id in report.refused_choices:
+            return issue_replies.NOT_CHOSEN
+        return None
+
+    async def _query(
+        self,
+        row: Row,
+        chat: Chat,
+        context_id: str | None,
+        numbers: Iterable[int],
+        other_project: str = "",
+    ) -> Report | None:
+        identity = [row["notice_id"], context_id or "", chat.encode()]
+        if other_project:
+            identity.append(other_project)
         for attempt in range(QUERIES_MAX):
             submission = ports.Submission(
-                agent=ghost,
+                agent=row["ghost"],
                 message_id=hex_id("corral.bridge.issue-query/1", *identity, str(attempt)),
                 context_id=context_id,
                 task_id=None,
-                text=wire.encode_query(numbers),
+                text=wire.encode_query(list(numbers), other_project),
                 user=row["sender"],
                 chat=chat,
             )
             if report := _read_report(await self.queries.exchange(submission)):
                 return report
             await asyncio.sleep(RETRY_S * attempt)
-        return issue_replies.SILENT
+        return None
 
     async def _wait_for_project(self, row: Row, key: str) -> Row:
         """Return the chat's conversation, once an earlier `!project` or `!model` has run."""
@@ -141,7 +191,7 @@ class IssueCommand:
                 return conversation
             await asyncio.sleep(RETRY_S)
 
-    async def _accept(self, row: Row, arguments: Arguments, report: Report) -> str | None:
+    async def _accept(self, row: Row, arguments: Arguments, findings: _Findings) -> str | None:
         ledger = self.queries.ledger
         tasks = await ledger.fetch(SQL["list"], row["room_id"], row["sender"])
         rooms = {task["room_id"] for task in tasks}
@@ -149,8 +199,10 @@ class IssueCommand:
         async with unprompted.open_locked(ledger) as connection:
             stored = await connection.fetchrow(SQL["read"], row["notice_id"])
             if stored["command"] is not None:
-                report = _date_back(report, stored["age_s"])
-                reply = await _accept_issues(connection, row, arguments, report, home)
+                outcome = await _accept_issues(connection, row, findings, stored["age_s"], home)
+                reply = issue_replies.format_reply(
+                    outcome, arguments.mentioned, findings.chat.model
+                )
                 await connection.execute(SQL["finish"], row["notice_id"], reply)
                 crashpoint(crashpoints.ISSUE_COMMAND_WRITTEN)
         crashpoint(crashpoints.ISSUE_COMMAND_COMMITTED)
@@ -168,40 +220,52 @@ def _date_back(report: Report, age_s: float) -> Report:
 
 
 async def _accept_issues(
-    connection: Connection, row: Row, arguments: Arguments, report: Report, home: set[str]
-) -> str:
-    """Return the reply. It has details only of the tasks in the rooms of this `home`."""
-    entries = {entry.number: entry for entry in report.entries}
-    taken = []
-    refused = defaultdict(list)
-    numbers = []
-    for reference in arguments.references:
-        if reference.may_be_in(report.url):
-            numbers.append(reference.number)
-        else:
-            refused[issue_replies.OTHER_REPOSITORY].append(reference.number)
-    for number in dict.fromkeys(numbers):
-        entry = entries.get(number) or Entry(number=number, state=IssueState.UNKNOWN)
-        if reason := issue_replies.explain_entry(entry, report.forge_time_s):
-            refused[reason].append(number)
-            continue
-        request = _build_request(row, report, entry, arguments.instructions)
-        verdict, task = await issues.accept(connection, request)
-        if verdict is Acceptance.FULL:
-            refused[issue_replies.FULL.format(limit=issues.WAITING_MAX)].append(number)
-        elif verdict is Acceptance.OPEN and task and task.room_id in home:
-            refused[issue_replies.HAS_TASK].append(number)
-        elif verdict is Acceptance.OPEN:
-            refused[issue_replies.TAKEN_ELSEWHERE].append(number)
-        else:
-            continues = verdict is Acceptance.CONTINUED
-            taken.append(issue_replies.format_taken(entry, continues=continues))
-    return issue_replies.format_reply(report.project, taken, refused, report.model)
+    connection: Connection, row: Row, findings: _Findings, age_s: float, home: set[str]
+) -> issue_replies.Outcome:
+    """The outcome has details only of the tasks in the rooms of this `home`."""
+    outcome = issue_replies.Outcome()
+    for why, numbers in findings.placement.refused.items():
+        for number in numbers:
+            outcome.refuse(why, number)
+    for project, placed in findings.placement.projects.items():
+        report = _date_back(findings.reports[project], age_s)
+        entries = {entry.number: entry for entry in report.entries}
+        other_project = "" if project == findings.chat.project else project
+        for number, instructions in placed.items():
+            entry = entries.get(number) or Entry(number=number, state=IssueState.UNKNOWN)
+            if reason := report.refusal or issue_replies.explain_entry(entry, report.forge_time_s):
+                outcome.refuse(reason, number, other_project)
+                continue
+            request = _build_request(row, report, entry, instructions, other_project)
+            accepted = await issues.accept(connection, request)
+            if reason := _explain_verdict(accepted, home):
+                outcome.refuse(reason, number, other_project)
+                continue
+            continues = accepted.verdict is Acceptance.CONTINUED
+            line = issue_replies.format_taken(
+                entry, continues=continues, has_instructions=bool(instructions)
+            )
+            outcome.taken.setdefault(project, []).append(line)
+    return outcome
 
 
-def _build_request(row: Row, report: Report, entry: Entry, instructions: str) -> IssueRequest:
+def _explain_verdict(accepted: issues.Accepted, home: set[str]) -> str | None:
+    """Return why the ledger has stored no task, or None."""
+    if accepted.verdict is Acceptance.FULL:
+        return issue_replies.FULL.format(limit=issues.WAITING_MAX)
+    if accepted.verdict is not Acceptance.OPEN:
+        return None
+    if accepted.task and accepted.task.room_id in home:
+        return issue_replies.HAS_TASK
+    return issue_replies.TAKEN_ELSEWHERE
+
+
+def _build_request(
+    row: Row, report: Report, entry: Entry, instructions: str, other_project: str
+) -> IssueRequest:
+    """The source names another project, because its issue may have the same number."""
     return IssueRequest(
-        source=row["reply_to"],
+        source=f"{row['reply_to']} {other_project}".rstrip(),
         ghost=row["ghost"],
         project=report.project,
         repository=report.repository,

@@ -150,6 +150,7 @@ SELECT retry_job || retry_with FROM bridge_schedules
 -- request's follow-up, and has no message.
 SELECT d.job_id, d.ghost, d.retried_by, first.room_id,
        first.origin = 'late' OR bridge_is_forge_work(first.origin) AS is_own_turn,
+       first.origin, first.origin_name, (SELECT project FROM bridge_issues WHERE task_id = first.issue),
        nullif(split_part(first.context_key, E'\n', 1), first.room_id) AS context_key,
        coalesce(d.retry_events,
                 first.event_id || ARRAY(SELECT event_id FROM bridge_delegations

@@ -37,6 +37,11 @@ SELECT (SELECT context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2
                   AND created_at <= $3 AND commands && ARRAY['project', 'model']
                   AND (kind = 'command' OR state IN ('pending', 'a2a_prepared'))) AS changes_project;
 
+-- name: choice
+-- The job $1, if it runs the `!project` or `!model` above an `!issue`.
+SELECT job_id, reason FROM bridge_delegations
+ WHERE job_id = $1 AND (is_command OR state = 'denied' AND canceled_by IS NULL);
+
 -- name: list
 -- The open tasks and those of the last week, in room $1 or of owner $2.
 SELECT i.*, t.cost, t.has_unpriced, t.is_guess,

@@ -15,6 +15,7 @@ class Follows(Enum):
     NOTHING = auto()
     ARGUMENT = auto()  # a few words, on the message's only line
     TEXT = auto()  # the rest of the message, which the command uses itself
+    LIST = auto()  # likewise, also after a colon or a "#"
     ANYTHING = auto()  # likewise, even without a space: "!stop, please"
     REQUEST = auto()
     CORRECTION = auto()  # a request, perhaps after a colon or a comma
@@ -239,7 +240,7 @@ DIFF: Final = Command(
 )
 ISSUE: Final = Command(
     spellings=("!issue",),
-    follows=Follows.TEXT,
+    follows=Follows.LIST,
     agents=_ACP,
     group=Group.WORK,
     usage="`!issue 12 15`",
@@ -247,6 +248,7 @@ ISSUE: Final = Command(
 )
 ISSUES: Final = Command(
     spellings=("!issues",),
+    follows=Follows.LIST,
     agents=_ACP,
     group=Group.WORK,
     help="list the issue tasks",

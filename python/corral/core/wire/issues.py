@@ -29,6 +29,7 @@ from corral.core.wire.values import (
 ISSUES_URI: Final = "urn:corral:a2a:issues:1"  # a card extension
 PROCESSES_PARAMETER: Final = "processesMax"
 QUERY: Final = "/corral-issues"
+_PROJECT_MARK: Final = "in:"
 NUMBERS_MAX: Final = 50
 TIME_MAX_S: Final = 2**35
 
@@ -74,8 +75,16 @@ DEFAULT_MODEL: Final = Model()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class OtherProject:
+    """A further project with a token, which a query may name. `url` is as that of a `Report`."""
+
+    name: Text
+    url: Text
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """The reply to a query, about the project of the chat's `place`."""
+    """The reply to a query, about the project that it names, or else that of the chat's `place`."""
 
     project: Text = ""
     repository: Id = ""  # the runner's id of it, which is the same in every project and home
@@ -84,6 +93,9 @@ class Report:
     refusal: Text = ""  # Corral's sentence on why no issue can be taken, such as a missing token
     forge_time_s: Time = 0  # when the issues were read, by the forge's clock
     model: Model = DEFAULT_MODEL  # the chat's
+    others: tuple[OtherProject, ...] = ()
+    # The chat's latest tasks whose `!project` or `!model` chose nothing. Release 0.11 does not say.
+    refused_choices: tuple[Text, ...] | None = None
 
     def encode(self) -> str:
         return codec.encode(self)
@@ -172,15 +184,24 @@ class LabelEvent:
     number: Number = 0  # 0 in a notice about several issues
     owner: Text = ""  # the project's `issue_owner`, if that is set
     handed_over_s: Time = 0
+    # A renamed label can go and return with the same `id`. This differs each time that it is seen.
+    sighting: Id = ""
 
 
-def encode_query(numbers: Sequence[int]) -> str:
-    return " ".join([QUERY, *map(str, numbers)])
+def encode_query(numbers: Sequence[int], project: str = "") -> str:
+    """Name only a `project` that a report has listed, because release 0.11 knows no such query."""
+    named = [_PROJECT_MARK + project] if project else []
+    return " ".join([QUERY, *map(str, numbers), *named])
+
+
+def decode_project(query: str) -> str:
+    """Return the project that a query names, or nothing."""
+    return query.partition(f" {_PROJECT_MARK}")[2]
 
 
 def decode_query(text: str) -> list[int] | None:
     """Return the numbers, or None unless all of the text is a query."""
-    command, *words = text.split(" ")
+    command, *words = text.partition(f" {_PROJECT_MARK}")[0].split(" ")
     if command != QUERY or len(words) > NUMBERS_MAX:
         return None
     try:

@@ -112,6 +112,8 @@ class PromptSender:
             transcript.settings_reply = reply.text
             if order.needs_process:  # the model decides whether there is an automatic mode
                 await self.session.enforce_mode(transcript)
+            if not reply.has_succeeded:
+                self.workplace.record_refused_choice(request)
             if not order.text:
                 return False
             if not reply.has_succeeded:

@@ -84,6 +84,8 @@ _CLOSED_NETWORK = (
 )
 HOSTS_TOLD_MAX = 40
 
+REFUSALS_MAX = 16  # of commands, remembered for each conversation
+
 
 class Workplace:
     """A location is fixed for an agent's process. Methods raise `AgentError` and `OSError`."""
@@ -186,6 +188,12 @@ class Workplace:
             egress = egress._replace(forge=self._open_forge(sandbox))
         return Grant([self.directory, own, self.uploads.directory], launchers, egress, self.script)
 
+    def record_refused_choice(self, request: PrepareRequest) -> None:
+        """Record that a command chose nothing. Its message may have an `!issue` that waits."""
+        tasks = [*self.channel.read_record(records.REFUSED_CHOICES), request.origin.task]
+        self.channel.create()
+        self.channel.write_record(records.REFUSED_CHOICES, tasks[-REFUSALS_MAX:], flush=True)
+
     async def apply_order(
         self,
         request: PrepareRequest,
@@ -210,6 +218,8 @@ class Workplace:
             if not name:
                 current = await projects.find_current(self.location)
                 transcript.add_paragraph(projects.format_list(current, order))
+                if order.project:
+                    self.record_refused_choice(request)
                 return False
             await room()
             if await self.enter(transcript, is_chosen=is_choice(request)):

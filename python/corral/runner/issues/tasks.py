@@ -6,12 +6,21 @@ because their journals lead to its pull requests.
 
 import os
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from corral.core import logs
 from corral.core.text import join_paragraphs
-from corral.core.wire.issues import Assignment, Entry, IssueState, Obstacle, Report, Result
+from corral.core.wire.issues import (
+    Assignment,
+    Entry,
+    IssueState,
+    Obstacle,
+    OtherProject,
+    Report,
+    Result,
+)
 from corral.core.wire.run_facts import RunFacts
 from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
 from corral.runner.forge.child_messages import IssueQuery
@@ -52,8 +61,20 @@ class IssueTasks:
         self._channels = channels
         self._git = git
 
-    async def report(self, project: str, home: str, numbers: Sequence[int]) -> Report:
-        """Return what a chat with this project and home may learn about these issues."""
+    async def report(
+        self, chat: Channel, project: str, home: str, numbers: Sequence[int]
+    ) -> Report:
+        """Return what a chat with this home may learn about these issues of a project."""
+        report = await self._report_issues(project, home, numbers)
+        others = tuple(
+            OtherProject(name=name, url=_locate_repository(route))
+            for name, route in self._plan.forges.items()
+            if name != project and route["token"]
+        )
+        refused = tuple(chat.read_record(records.REFUSED_CHOICES))
+        return replace(report, others=others, refused_choices=refused)
+
+    async def _report_issues(self, project: str, home: str, numbers: Sequence[int]) -> Report:
         home = home or SHARED_HOME
         route = self._plan.forges.get(project)
         if not project:
@@ -75,7 +96,7 @@ class IssueTasks:
         return Report(
             project=project,
             repository=repository,
-            url=f"{route['url']}/{route['repository']}",
+            url=_locate_repository(route),
             entries=tuple(entries),
             refusal=refusal,
             forge_time_s=max((facts.forge_time_s for facts in found), default=0),
@@ -186,6 +207,10 @@ def report_obstacle(obstacle: Obstacle) -> RunResult:
     text = texts.OBSTACLES[obstacle].encode()
     facts = RunFacts(issue_result=Result(obstacle=obstacle))
     return RunResult(RunOutcome.COMPLETED, text, "", went=True).with_facts(facts)
+
+
+def _locate_repository(route: ForgeRoute) -> str:
+    return f"{route['url']}/{route['repository']}"
 
 
 def _describe_issue(number: int, facts: IssueFacts, own_branches: Sequence[str]) -> Entry:

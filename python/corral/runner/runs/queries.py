@@ -31,8 +31,10 @@ def start_query(
     numbers = issues.decode_query(request.prompt.decode(errors="replace"))
     if numbers is not None:
         project = _prepare_hand_over(source, request)
-        model = task_terms.read_model(source.find_channel(request.session))
-        report = partial(source.issues.report, project, choose_home(), numbers)
+        project = issues.decode_project(request.prompt.decode(errors="replace")) or project
+        channel = source.find_channel(request.session)
+        model = task_terms.read_model(channel)
+        report = partial(source.issues.report, channel, project, choose_home(), numbers)
         return ReportRun(report, lambda found: replace(found, model=model).encode(), on_over)
     if terms_query := issue_terms.decode_query(request.prompt.decode(errors="replace")):
         return _report_terms(source, request, terms_query, on_over)

@@ -122,11 +122,12 @@ FORGE_REQUEST: Final = "forge-request"  # see `follow.tracker`
 FORGE_SIGHTINGS: Final = "forge-sightings"  # see `forge.records.sightings`
 FOLLOW_UP: Final = Record("follow-up", FollowUp)
 ISSUE: Final = Record("issue", Issue)
+REFUSED_CHOICES: Final = Record("refused-choices", list[str], "tasks")  # see `acp.workplace`
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
     *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, FORGE_CLAIMS, SHORT_CLONE, SERVES_CHAT),
-    *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP, ISSUE),
+    *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP, ISSUE, REFUSED_CHOICES),
 )
 
 STEERING: Final = Record("steering", str, "turn")  # the last one with a correction

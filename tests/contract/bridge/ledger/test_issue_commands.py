@@ -5,7 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from corral.bridge import ports
+from corral.bridge import ids, ports
+from corral.bridge.chat import issue_replies
 from corral.bridge.intake.notices import room_notices
 from corral.bridge.issues import arguments, lists
 from corral.bridge.issues import command as issue_command
@@ -16,7 +17,7 @@ from corral.core.chat.commands import AgentKind
 from corral.core.diagnosis.listing import Query
 from corral.core.wire import issue_terms
 from corral.core.wire import issues as wire
-from corral.core.wire.issues import Entry, IssueState, Model, Report
+from corral.core.wire.issues import Entry, IssueState, Model, OtherProject, Report
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 
@@ -34,6 +35,9 @@ class Runner:
         self.entries = {}
         self.refusal = ""
         self.model = Model()
+        self.script = "task inf x"
+        self.others = ()
+        self.refused_choices = ()
         self.queries = []
         self.tasks = []
         self.is_online = asyncio.Event()
@@ -54,7 +58,7 @@ class Runner:
             is_task = sent.chat and sent.chat.issue
             if is_task:
                 self.tasks.append(sent.chat.issue)
-            return await self._send(replace(sent, text="task inf x") if is_task else sent)
+            return await self._send(replace(sent, text=self.script) if is_task else sent)
         self.queries.append(sent)
         await self.is_online.wait()
         entries = [
@@ -63,7 +67,10 @@ class Runner:
         report = Report(
             project="shop", repository="r1", url=URL, entries=entries, refusal=self.refusal
         )
-        report = replace(report, forge_time_s=FORGE_TIME_S, model=self.model)
+        report = replace(report, forge_time_s=FORGE_TIME_S, others=self.others)
+        report = replace(report, refused_choices=self.refused_choices, model=self.model)
+        if project := wire.decode_project(sent.text):
+            report = replace(report, project=project, repository=project, refusal="")
         return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report.encode()))
 
     async def ask(self, command, sender=ALICE, room=DIRECT):
@@ -104,6 +111,66 @@ async def test_one_reply_says_what_was_taken_and_why_the_rest_was_not(chat, runn
     assert "it already has an open task" in await runner.ask("!issue 1")
     assert "it is already taken" in await runner.ask("!issue 1", BOB, ROOM)
     assert await chat.ledger.fetchval(NUMBERS) == [1, 5]
+
+
+async def test_each_issue_gets_its_own_text_and_project(chat, runner):
+    api = "https://forge.example/team/api"
+    runner.others = (
+        OtherProject(name="api", url=api),
+        OtherProject(name="old", url=f"{api}/x/api"),
+    )
+    await chat.start()
+    lines = ["#1: like #9", f"{api}/issues/1: add tests", "api#2", f"{api}2/issues/3 {URL}/pulls/4"]
+    reply = await runner.ask("\n".join(["!issue:", *lines]))
+    assert reply.splitlines()[:-2] == [
+        "Taken, in `shop`:",
+        "- #1 (with your instructions)",
+        "",
+        "Taken, in `api`:",
+        "- #1 (with your instructions)",
+        "",
+        "Not taken:",
+        "- #2: do you mean it in `api` or `old`? Choose one with `!project`, and send it again.",
+        f"- #3: {issue_replies.NO_PROJECT}.",
+        "- #4: it is a pull request.",
+        "- #9: only mentioned in your text.",
+    ]
+    runner.refusal = "Choose a project first."
+    assert "- #5: Choose a project first.\n" in await runner.ask("!issue 5 team/api#6")
+    rows = await chat.ledger.fetch(
+        "SELECT project, number, instructions FROM bridge_issues ORDER BY seq"
+    )
+    assert list(map(tuple, rows)) == [
+        ("shop", 1, "like #9"),
+        ("api", 1, "add tests"),
+        ("api", 6, ""),
+    ]
+
+
+async def test_a_command_below_a_choice_counts_only_if_that_has_worked(chat, runner):
+    await chat.start()
+    await chat.write("!project shop\n!model haiku\n!issue 12", room=DIRECT)
+    await chat.wait_for_post("Taken", DIRECT)
+    assert chat.prompts[0] == "!project shop\n!model haiku"
+    event = chat.add_message("!model hiaku\n!issue 13", room=DIRECT)
+    runner.refused_choices = (ids.job(event["event_id"], "scout"),)
+    await chat.deliver(event)
+    await chat.wait_for_post("has not taken effect", DIRECT)
+    runner.refused_choices = None  # as from release 0.11
+    await chat.write("!project shop !issue 14", room=DIRECT)
+    await chat.wait_for_post("in a message of its own", DIRECT)
+    assert "in line 2" in await runner.ask("!project other\n!issue 15 or 16")
+    assert not any("other" in prompt or "!issue" in prompt for prompt in chat.prompts)
+    assert await chat.ledger.fetchval(NUMBERS) == [12]
+
+
+async def test_a_bare_retry_names_the_issue_of_each_choice(chat, runner):
+    runner.script = "fail x"
+    await chat.start()
+    await runner.ask("!issue 7 8")
+    await chat.wait_for_row("SELECT count(*) = 2 FROM bridge_issues WHERE state = 'ended'")
+    question = await runner.ask("!retry")
+    assert question.splitlines()[-2:] == ["- issue 7 in `shop`", "- issue 8 in `shop`"]
 
 
 async def test_a_command_outlasts_a_restart_and_a_repeat_does_not_double_it(
@@ -168,7 +235,9 @@ async def test_stopping_everything_drops_a_command_that_has_no_reply_yet(chat, r
 async def test_a_command_that_cannot_run_says_why(chat, runner, monkeypatch):
     await chat.start()
     assert "`!issue 12 15`" in await runner.ask("!help")
-    assert await runner.ask("!issue 12 add tests") == arguments.USAGE
+    assert await runner.ask("!issue") == arguments.USAGE
+    assert "Which issues do you mean" in await runner.ask("!issue 12 add tests")
+    assert "Did you mean `!issue 903 904`" in await runner.ask("!issues 903 904")
     runner.refusal = "Choose a project first."
     assert await runner.ask("!issue 12") == runner.refusal
     monkeypatch.setattr(issue_command, "ANNOUNCE_AFTER_S", 0)

@@ -108,6 +108,22 @@ async def test_a_task_opens_a_pull_request_that_is_followed_and_blocks_another(b
     assert await backlog.find_obstacle(1, session="again") is None
 
 
+async def test_a_query_learns_of_the_other_projects_and_of_refused_choices(backlog):
+    runner = backlog.runner
+    for task, command in enumerate(["!project shpo", "!model none", "!project shop"]):
+        await runner.say(command, **message("ada", session="chat of ada", task=str(task)))
+    assert (await backlog.ask(1)).refused_choices == ("0", "1")
+    reports = []
+    for project in ("shop", "gone"):
+        query = issues.encode_query([1], project)
+        reply = await runner.say(query, approval=STEER_ID, **message("ada", session="chat of ada"))
+        reports.append(issues.decode_report(reply))
+    shop, gone = reports
+    assert (shop.entries[0].title, shop.others) == ("Round the total", ())
+    assert gone.refusal
+    assert gone.others == (issues.OtherProject(name="shop", url=shop.url),)
+
+
 async def test_a_task_looks_again_before_it_calls_the_model(backlog, mock):
     (entry,) = (await backlog.ask(2)).entries
     mock.issues[1].state = "closed"

@@ -9,8 +9,9 @@ from corral.bridge.intake.parsing import mentions
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.intake.rooms.visibility import Reader
 from corral.bridge.ledger.transactions.conversations import Conversations
+from corral.bridge.origins import ISSUE_ORIGINS, Origin
 from corral.core.errors import UnavailableError
-from corral.core.text import storable
+from corral.core.text import fit_code_span, storable
 
 EXCERPT_MAX_CHARS: Final = 80
 READ_TIMEOUT_S: Final = 10.0  # the notices of all rooms wait meanwhile
@@ -22,7 +23,7 @@ async def list_messages(store: Conversations, lookups: Lookups, notice: Any) -> 
     lines = []
     for job in await store.read_requests(notice["named_jobs"]):
         if job["is_own_turn"]:
-            lines.append("- what the agent was doing when it failed")
+            lines.append(f"- {_name_own_turn(job)}")
             continue
         asker = Mention(
             event_id="",
@@ -41,6 +42,16 @@ async def list_messages(store: Conversations, lookups: Lookups, notice: Any) -> 
             link = f"[this message](https://matrix.to/#/{job['room_id']}/{event_id})"
             lines.append(f"- `{excerpt}`" if excerpt else f"- {link}")
     return "\n".join(lines)
+
+
+def _name_own_turn(job: Any) -> str:
+    """Name a request that no message has started."""
+    if job["origin"] in ISSUE_ORIGINS:
+        where = f" in `{fit_code_span(job['project'])}`" if job["project"] else ""
+        return f"issue {job['origin_name']}{where}"
+    if job["origin"] == Origin.PULL:
+        return f"the follow-up of pull request {job['origin_name']}"
+    return "what the agent was doing when it failed"
 
 
 async def _read_excerpt(reader: Reader, event_id: str) -> str:

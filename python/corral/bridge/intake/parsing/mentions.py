@@ -210,14 +210,18 @@ _QUOTED: Final = frozenset({"mx-reply", "blockquote"})
 
 def _find_pills(content: Mapping[str, Any]) -> list[tuple[str, str]]:
     """User ids that the formatted text links to outside of quotations, with the links' labels."""
+    linked = ((_user_of(href), label) for href, label in list_links(content))
+    return [(user, label) for user, label in linked if user is not None]
+
+
+def list_links(content: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the target and label of each link in the formatted text, outside of quotations."""
     formatted = content.get("formatted_body")
     if content.get("format") != "org.matrix.custom.html" or not isinstance(formatted, str):
         return []
     if len(formatted) > FORMATTED_MAX:
         return []
-    links = _parse_links(_strip_comments(formatted))
-    linked = ((_user_of(href), label) for href, label in links)
-    return [(user, label) for user, label in linked if user is not None]
+    return list(_parse_links(_strip_comments(formatted)))
 
 
 def _parse_links(shown: str) -> Iterable[tuple[str, str]]:
