@@ -90,7 +90,7 @@ def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
         given = up_options.parse(argv)
         for setting, entries in given.configuration.removed.items():  # the start may fail
             print_note(f"{setting} no longer has {', '.join(entries)}")
-        if given.only_check:
+        if given.check:
             text = f"# {given.configuration.file.path}\n{given.configuration.text}"
             sys.stdout.buffer.write(text.encode(errors="replace"))  # TOML is UTF-8 in every locale
             return 0

@@ -21,6 +21,11 @@ class Setting:
     field: FieldInfo
 
     @property
+    def destination(self) -> str:
+        """Its name in the parsed arguments. A project's `check` is not that of `--check`."""
+        return f"project_{self.key}" if self.flag.names_project else self.key
+
+    @property
     def value_type(self) -> Any:
         """The field's type, without None and without its constraints."""
         annotation = self.field.annotation

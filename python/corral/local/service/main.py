@@ -56,7 +56,7 @@ def install(argv: Sequence[str]) -> int:
     if all(word == "--now" for word in argv):
         argv = [*argv, "--dir", str(find_deployment(None, Purpose.MANAGE))]
     given = up_options.parse(argv, check_agents=False, command_name="service install")
-    if given.only_check or given.is_plain:
+    if given.check or given.is_plain:
         raise UsageError("a service takes none of PROCESS, --agent, --server and --check")
     installed = unit_file.read_directory()
     if installed not in (None, given.dir):

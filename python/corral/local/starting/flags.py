@@ -221,7 +221,7 @@ def _read_mcp_config(file: Path) -> Tables:
 def _read_project_edits(given: argparse.Namespace) -> Iterator[Edit]:
     for key, setting in PROJECT_SETTINGS.items():
         flag = setting.flag
-        value = vars(given)[key]
+        value = vars(given)[setting.destination]
         if value is None:
             continue
         if not flag.names_project:

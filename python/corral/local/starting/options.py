@@ -50,14 +50,14 @@ def parse(
     """Raises `SystemExit` after help or a mistake in the flags' form, and else `CorralError`."""
     line = CommandLine(argv, command_name)
     given = line.options
-    purpose = Purpose.CHECK if given.only_check else Purpose.START
+    purpose = Purpose.CHECK if given.check else Purpose.START
     if command_name == "service install":
         purpose = Purpose.INSTALL
     file = _read_given_file(given)
     only_adds = given.add and not line.find_named_agent()
     directory = _find_directory(given, file, purpose, only_adds=only_adds)
 
-    is_unattended = check_agents and given.service and not (given.only_check or given.save)
+    is_unattended = check_agents and given.service and not (given.check or given.save)
     file = file or ConfigFile.find(directory, may_use_copy=is_unattended)
     if file.loss:
         print_warning(file.loss)
@@ -74,18 +74,15 @@ def parse(
     consents = _list_consents(given, configuration.description.accounts, named)
     _check_conflicts(line, configuration)
 
-    if given.only_check or command_name != "up":  # a start finds these mistakes itself
+    if given.check or command_name != "up":  # a start finds these mistakes itself
         check_edited(directory)
-    if given.only_check and directory == find_service():
+    if given.check and directory == find_service():
         unit_file.recall_variables(directory, configuration.variable_names)
     if check_agents:
         changes = patch.read(Target.AGENT)
         runnable = check.drop_missing_variables(configuration, changes, print_finding)
         configuration = report_checks(
-            runnable,
-            only_warn=is_unattended,
-            names_agent=bool(named),
-            explains_all=given.only_check,
+            runnable, only_warn=is_unattended, names_agent=bool(named), explains_all=given.check
         )
     _report_paths(configuration)
     return Invocation(
@@ -176,7 +173,7 @@ def _build_patch(
             with_agent=not has_program,
             with_bridge=given.bridge,
         )
-    may_ask = amends and purpose is Purpose.INSTALL and not given.only_check  # a start never waits
+    may_ask = amends and purpose is Purpose.INSTALL and not given.check  # a start never waits
     return Patch(
         edits=edits,
         report=print_finding,

@@ -74,12 +74,7 @@ def build_parser(command_name: str) -> argparse.ArgumentParser:
     )
     add("--print-dir", action="store_true", help="print that directory and exit")
     add("--config", type=Path, metavar="FILE", help="use this corral.toml, now and from now on")
-    add(
-        "--check",
-        dest="only_check",
-        action="store_true",
-        help="validate and print the configuration, and exit",
-    )
+    add("--check", action="store_true", help="validate and print the configuration, and exit")
     add("--service", action="store_true", help="print no secrets or replies")
     parser.set_defaults(now=False)
     if command_name == "service install":
@@ -180,11 +175,11 @@ def _add_setting(add: Callable[..., object], setting: Setting) -> None:
         form["type"] = _parse_command
     else:
         form["type"] = setting.value_type
-    add(flag.name, dest=setting.key, default=None, help=flag.help, **form)
+    add(flag.name, dest=setting.destination, default=None, help=flag.help, **form)
     if flag.negatable and setting.value_type is not bool:
         negated = flag.name.replace("--", "--no-", 1)
         off = f"set {setting.key} = false, which turns its default off"
-        add(negated, dest=setting.key, action="store_false", default=None, help=off)
+        add(negated, dest=setting.destination, action="store_false", default=None, help=off)
 
 
 def _add_matrix_options(parser: argparse.ArgumentParser) -> None:
