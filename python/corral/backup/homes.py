@@ -22,6 +22,7 @@ from corral.runner.planning.host_facts import HostFacts
 from corral.runner.protocol.names import (
     CHECK_CLONE_PREFIX,
     CHECK_HOME,
+    CHECK_REPOSITORIES,
     CLONES_FOLDER,
     PEOPLE_SUFFIX,
 )
@@ -79,6 +80,7 @@ class Home(BaseModel):
             homes += [people / name / "home" for name in disk.list_names(people)]
         transient = [owners.with_suffix(temporary.SUFFIX), self.folder / "lost+found"]
         transient += owners.parent.glob(f"{temporary.REHEARSAL_PREFIX}*")
+        transient.append(self.folder / "channels" / CHECK_REPOSITORIES)
         transient += people.glob(f"*/{CHECK_HOME}")
         transient += self.folder.glob(f"channels/{CLONES_FOLDER}/{CHECK_CLONE_PREFIX}*")
         return {*find_caches(homes), *transient}

@@ -24,6 +24,7 @@ from corral.programs import NETWORK_FILE
 from corral.runner.protocol.names import (
     CHECK_CLONE_PREFIX,
     CHECK_HOME,
+    CHECK_REPOSITORIES,
     CLONES_FOLDER,
     PEOPLE_SUFFIX,
 )
@@ -50,6 +51,8 @@ TRANSIENT: Final = (
     f"{location.HOMES_FOLDER}/*{temporary.SUFFIX}",
     f"{temporary.REHEARSAL_PREFIX}*",
     f"{location.HOMES_FOLDER}/*{PEOPLE_SUFFIX}/*/{CHECK_HOME}",
+    f"state/*/channels/{CHECK_REPOSITORIES}",
+    f"agents/state/*/channels/{CHECK_REPOSITORIES}",
     f"{CLONES_FOLDER}/{CHECK_CLONE_PREFIX}*",
 )
 TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")

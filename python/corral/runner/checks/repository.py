@@ -24,13 +24,13 @@ from corral.runner.network.plan import Egress
 from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.projects.repositories.git_settings import Setting, format_variables
 from corral.runner.projects.repositories.repository import read_repository
+from corral.runner.protocol.names import CHECK_REPOSITORIES
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.sandbox.confinement import Grant
 from corral.runner.storage.directories import make_private, write_durably
 
 FILLED = register("checks.repository.filled", "the first fetch has ended; it is not marked as done")
 
-FOLDER: Final = "check-repositories"  # beside the journals, where no sandbox sees it
 FETCH_TIMEOUT_S: Final = 900.0  # the first one may download the whole history
 TIMEOUT_S: Final = 300.0
 UNUSED_MAX_S: Final = 7 * 86_400
@@ -116,7 +116,7 @@ class CheckRepositories:
     """
 
     def __init__(self, scope: tuple[str, str], plan: AcpPlan, channels: Path, git: Git) -> None:
-        self._folder = channels.joinpath(FOLDER, *scope).absolute()
+        self._folder = channels.joinpath(CHECK_REPOSITORIES, *scope).absolute()
         self._plan = plan
         self._git = git
         self._opened: dict[Path, CheckRepository] = {}

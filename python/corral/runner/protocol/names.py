@@ -10,6 +10,7 @@ DEFAULT_PROJECT = "default"  # in `!project`, it stands for `default_project`
 CLONES_FOLDER = "clones"
 CHECK_CLONE_PREFIX = "ci-"  # of the clone in which a check runs
 CHECK_HOME = "check"  # in the folder of each home, the one that its checks have
+CHECK_REPOSITORIES = "check-repositories"  # beside the journals, where no sandbox sees them
 OWNER_HOME = "owner"
 PEOPLE_SUFFIX = ".people"  # beside an isolated agent's home, this folder has its other homes
 # If this folder exists, it holds the reply socket alone. A sandbox mounts the folder, because a
