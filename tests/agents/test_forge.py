@@ -223,7 +223,7 @@ async def follow_second_task(lab, shop, night, up, stack):
     forge.set_check(forge.read_branch(branch), "unit-tests", "success")
     await hear("have passed")
     posts = night.list_posts()[since:]
-    assert "The checks have passed, and it has no conflict." in posts[-1]
+    assert "The checks have passed, and it has no conflict with its base." in posts[-1]
     assert len(posts) == 6, posts  # and three replies, the limit and the interruption
     commits = shop.call("GET", "/pulls/3/commits")
     assert moved in [parent["sha"] for parent in commits[0]["parents"]]

@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from corral.bridge.chat.merge_order_texts import format_orders
 from corral.core.text import fit_code_span, join_paragraphs
 from corral.core.wire.pulls import Entry
 
@@ -59,7 +60,7 @@ def format_overview(entries: Sequence[Entry], left_out: int, silent: Sequence[st
         lines.append(f"- and {left_out} more")
     ages_s = [entry.age_s for entry in entries if entry.age_s is not None]
     age = f"These facts are at most {_format_age(max(ages_s))} old." if ages_s else ""
-    return join_paragraphs("\n".join(lines), age, silence)
+    return join_paragraphs("\n".join(lines), *format_orders(entries), age, silence)
 
 
 def _format_entry(entry: Entry) -> str:

@@ -15,6 +15,7 @@ from corral.core.wire.values import FilledId, Flag, Id, PositiveNumber, format_t
 PULLS_URI: Final = "urn:corral:a2a:pulls:1"  # a card extension
 QUERY: Final = "/corral-pulls"
 ENTRIES_MAX: Final = 50
+COMPARED_MAX: Final = 30  # of one home's pull requests on one base
 AUDIENCE_MAX: Final = 256
 NOTICE_MAX_CHARS: Final = 16_000
 _Integer = Annotated[int, int]
@@ -43,6 +44,50 @@ class PullEvent:
     audience: Annotated[tuple[str, ...], _read_audience] = ()
 
 
+class Standing(StrEnum):
+    """Whether a pull request is in the merge order, or why it is not."""
+
+    ORDERED = "ordered"
+    NOT_READY = "not_ready"  # a draft, or its own checks or a review stand in the way
+    CONFLICTS_WITH_BASE = "conflicts_with_base"
+    CONFLICTS = "conflicts"  # with those before it in the order
+    BREAKS = "breaks"  # the check fails once it is merged with `breaks_with`
+    AWAITS_PARENT = "awaits_parent"  # it is stacked on one that is not in the order
+    UNTESTED = "untested"  # its current commit has not been compared with the others
+    OVER_LIMIT = "over_limit"  # likewise, because it is not among the `COMPARED_MAX` oldest
+
+
+class OrderResult(StrEnum):
+    """What the project's check says about the result of all merges of an order."""
+
+    NONE = "none"  # the project has no check, or the order is empty
+    PENDING = "pending"
+    PASSED = "passed"
+    SEARCHING = "searching"  # it fails, and Corral looks for the cause
+    FAILED = "failed"  # and Corral has not found every cause
+    FAILS_ON_BASE = "fails_on_base"
+    NOT_RUN = "not_run"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Place:
+    """A pull request's place among its home's others on the same base, for their current commits.
+
+    All with the same `group` have the same `project`, `base`, `order`, `result` and `reason`.
+    """
+
+    group: Id
+    project: _Text
+    base: _Text  # the forge's text; for a stacked one, the base of its stack
+    standing: Standing = Standing.UNTESTED
+    order: tuple[int, ...] = ()  # the numbers of the ready ones that merge cleanly
+    result: OrderResult = OrderResult.NONE
+    reason: str = ""  # Corral's clause on why the check was not run, or nothing was compared
+    parent: int = 0  # on which it is stacked
+    conflicts_with: tuple[int, ...] = ()
+    breaks_with: tuple[int, ...] = ()  # empty if the base is enough; they may be merged by now
+
+
 @dataclass(frozen=True, slots=True)
 class Entry:
     """One open pull request in a report. `title` and `url` are the forge's text."""
@@ -55,6 +100,7 @@ class Entry:
     needs_person: Flag
     # Of these facts; None if the forge has not been asked yet.
     age_s: Annotated[int | None, lambda value: None if value is None else int(value)]
+    place: Place | None = None  # None if it is the only one on its base
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,13 +117,20 @@ def is_audience(audience: Sequence[str], people: Sequence[str]) -> bool:
 
 
 def encode_report(entries: Sequence[Entry]) -> str:
-    shown = entries[:ENTRIES_MAX]
+    """Beyond the limit, keep those that need the person, and then those with a merge order."""
+    kept = {entry.pull for entry in sorted(entries, key=_rank_entry)[:ENTRIES_MAX]}
+    shown = [entry for entry in entries if entry.pull in kept][:ENTRIES_MAX]
     return codec.encode(Report(shown, left_out=len(entries) - len(shown)))
 
 
 def decode_report(text: str) -> Report | None:
     """Return None unless all of the text is a report."""
     return codec.convert_or_none(codec.parse(text), Report)
+
+
+def _rank_entry(entry: Entry) -> tuple[bool, bool]:
+    is_over_limit = entry.place is not None and entry.place.standing is Standing.OVER_LIMIT
+    return not entry.needs_person, is_over_limit
 
 
 def _read_audience(value: Any) -> tuple[str, ...]:

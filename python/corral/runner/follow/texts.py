@@ -129,7 +129,7 @@ def _describe_condition(snapshot: Snapshot, condition: str) -> str:
             return f"A check waits for a person: {_list_names(status.waiting)}."
         case ConditionKind.PASSED:
             caveat = ", as far as the token sees them" if status.caveat else ""
-            return f"The checks have passed{caveat}, and it has no conflict."
+            return f"The checks have passed{caveat}, and it has no conflict with its base."
         case ConditionKind.REVIEW | ConditionKind.APPROVED:
             review = next(
                 one for one in snapshot.reviews if name_review_condition(one) == condition

@@ -113,8 +113,8 @@ def test_check_that_the_token_cannot_see_is_not_called_missing(agent, forge):
 def test_free_repository_without_rules_is_no_fault(agent, forge):
     forge.is_free = True
     forge.set_check(agent.head, "unit", "success")
-    assert "The checks have passed. It has no conflict." in wait(agent)
-    assert "The checks have passed, and it has no conflict." in follow(agent)
+    assert "The checks have passed. It has no conflict with its base." in wait(agent)
+    assert "The checks have passed, and it has no conflict with its base." in follow(agent)
 
 
 @in_ci

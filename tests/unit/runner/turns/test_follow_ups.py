@@ -145,7 +145,7 @@ async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, moc
 
     mock.set_check(mock.read_branch(branch), "unit", "success")
     passed, notice = await chat.hear("notice")
-    assert "The checks have passed, and it has no conflict." in notice
+    assert "The checks have passed, and it has no conflict with its base." in notice
     assert passed.rings
     (entry,) = (await chat.list_pulls("ada", room="another")).pulls
     assert (entry.title, entry.needs_person) == ("Cart", True)

@@ -46,7 +46,7 @@ URL = "https://git.test/pulls/1"
 INTENT = Entry(Step.PUSHING, BRANCH, NEW)
 PUSHED = INTENT._replace(step=Step.PUSHED)
 FAILED = INTENT._replace(step=Step.PUSH_FAILED)
-STANDING = f"The checks have passed. It has no conflict. Pull request: {URL}"
+STANDING = f"The checks have passed. It has no conflict with its base. Pull request: {URL}"
 LINE = f"{LABEL} Pushed `corral/1` at `aaaaaaa`. {STANDING}"
 OPENED = Entry(Step.OPENED, BRANCH, url=URL)
 LOGGED_LINE = f"{LABEL} Pushed `corral/1` at `aaaaaaa`. Pull request: {URL}"

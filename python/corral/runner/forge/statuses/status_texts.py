@@ -58,7 +58,7 @@ def _describe_success(status: Status) -> str:
     if status.caveat:
         sentence = "The checks have passed, as far as the token sees them."
     if status.is_open and status.has_conflict is False:
-        sentence += " It has no conflict."
+        sentence += " It has no conflict with its base."
     return sentence
 
 
