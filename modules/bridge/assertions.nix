@@ -71,6 +71,16 @@ let
     lib.attrNames (builtins.intersectAttrs cfg.settings settingsOfOurs)
   );
 
+  fallbacks = lib.concatLists (
+    lib.mapAttrsToList (
+      key: agent:
+      problemIf (
+        agent.issue_fallback != null
+        && (agent.issue_fallback == agent.name || !(derived.agents ? ${agent.issue_fallback}))
+      ) "agents.${key}.issue_fallback" "must be the name of another agent"
+    ) cfg.agents
+  );
+
   # An agent with this user could read the service's tokens and data.
   users = lib.optionals cowboy.enable (
     lib.mapAttrsToList (agent: options: {
@@ -88,6 +98,7 @@ in
       ++ sharedKey
       ++ tokens
       ++ foreignSettings
+      ++ fallbacks
       ++ problemIf (cfg.agents == { }) "agents" "at least one agent is required"
       ++ map problem (
         checks.repeated "user" (

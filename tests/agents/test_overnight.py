@@ -86,11 +86,11 @@ def give_rights(lab, shell, base):
     allow_steps(shell, base)
 
 
-def allow_steps(shell, base):
+def allow_steps(shell, base, *options):
     """Claude's review is a part of Anthropic's API, which the scripted model lacks."""
     rule = json.dumps({"permissions": {"allow": ["Bash(./step:*)"]}})
     script = f"mkdir -p ~/.claude; echo '{rule}' >~/.claude/settings.json"
-    shell.run("sandbox", f"--dir={base}", "--", "sh", "-c", script)
+    shell.run("sandbox", f"--dir={base}", *options, "--", "sh", "-c", script)
 
 
 async def skip_wait(base):

@@ -30,6 +30,7 @@ GOOD = {
     "Synapse beside it": bridge(more=SYNAPSE, server=""),
     "Synapse on SQLite beside it": bridge(more=SYNAPSE_ON_SQLITE, server=""),
     "a database elsewhere": bridge(REMOTE),
+    "a fallback": bridge('agents.b = { url = "https://b.example/"; issue_fallback = "scout"; };'),
     "one token given": bridge('asTokenFile = "/run/secrets/as";'),
     "an agent behind a socket": bridge('agents.a.url = "unix:/run/a.sock:/scout";'),
     "beside agents of its host": f"[ ({AGENT}) ] ++ {bridge()}",
@@ -70,6 +71,11 @@ FAILED = (
                 f"because {_BRIDGE}.database.createLocally is false"
             ),
         ),
+    ),
+    Host(
+        "bridge_with_an_unknown_fallback",
+        bridge('agents.scout.issue_fallback = "cody";'),
+        (f"{_BRIDGE}.agents.scout.issue_fallback: must be the name of another agent",),
     ),
     Host(
         "bridge_with_one_token_for_both_sides",

@@ -54,6 +54,8 @@ ISSUE_STARTED = register("issues.start.committed", "a task has its job, which is
 ISSUE_PAUSED = register(
     "issues.pause.committed", "a task is marked as paused; its job has no result"
 )
+ISSUE_MOVE_WRITTEN = register("issues.move.written", "a task's move is not committed yet")
+ISSUE_MOVED = register("issues.move.committed", "a task has moved; its notice is not sent")
 ISSUE_END_WRITTEN = register("issues.end.written", "a task's end and summary are not committed yet")
 ISSUE_ENDED = register("issues.end.committed", "a task has ended; its summary is not sent")
 ISSUE_COMMAND_WRITTEN = register(

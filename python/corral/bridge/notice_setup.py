@@ -1,6 +1,7 @@
-"""Build the sender of room notices and command replies from the bridge's settings."""
+"""Build the sender of room notices, and the parts that feed it, from the bridge's settings."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from corral.bridge.a2a.queries import Queries
 from corral.bridge.intake.notices.background.notices import WorkNotices
@@ -8,7 +9,10 @@ from corral.bridge.intake.notices.command_replies import AgentProfile
 from corral.bridge.intake.notices.pull_overview import PullOverview
 from corral.bridge.intake.notices.room_notices import RoomNotices
 from corral.bridge.issues.command import IssueCommand
+from corral.bridge.issues.fallback import Fallbacks
+from corral.bridge.issues.terms import TermsReader
 from corral.bridge.limits import Policy
+from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.settings import AgentSettings, BridgeSettings
@@ -37,6 +41,20 @@ def build_notices(
         queries=queries, directory=directory, policy=policy, names=names
     )
     return notices
+
+
+def build_fallbacks(
+    settings: BridgeSettings, policy: Policy, queries: Queries, notices: RoomNotices
+) -> Fallbacks:
+    return Fallbacks(
+        ledger=queries.ledger,
+        settings=settings,
+        terms=TermsReader(queries, notices.directory),
+        resolve_room=partial(resolve_room, notices.client, notices.directory),
+        refusal=policy.access_refusal,
+        names={key: _choose_name(key, agent) for key, agent in settings.agents.items()},
+        noticed=notices.wake.set,
+    )
 
 
 def make_power_check(

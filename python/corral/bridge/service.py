@@ -64,7 +64,7 @@ from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
-from corral.bridge.notice_setup import build_notices, make_power_check
+from corral.bridge.notice_setup import build_fallbacks, build_notices, make_power_check
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
 from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.declared import DeclaredSchedules
@@ -467,6 +467,8 @@ class Bridge:
         loops += self._build_scheduler(notices, addressing, admission)
         checker = PullChecker(queries, settings.agents)
         loops.append(self._build_issue_scheduler(notices, agents, checker))
+        fallbacks = build_fallbacks(settings, policy, queries, notices)
+        loops.append(lambda: fallbacks.run(active))
         loops.append(lambda: checker.run(active))
         loops += self._build_watchers(notices, intake)
         if encryption := self._encryption:

@@ -390,6 +390,10 @@ class BridgeSettings(ServiceSettings):
         for name, schedule in self.schedules.items():
             if schedule.agent not in self.agents:
                 raise ValueError(f"schedules.{name}.agent: must be one of {sorted(self.agents)}")
+        for name, agent in self.agents.items():
+            others = sorted(self.agents.keys() - {name})
+            if agent.issue_fallback not in (None, *others):
+                raise ValueError(f"agents.{name}.issue_fallback: must be another agent: {others}")
         localparts = [self.localpart(key) for key in self.agents]
         localparts.append(self.sender_localpart)
         if len(set(localparts)) < len(localparts):

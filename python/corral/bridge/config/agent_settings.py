@@ -158,6 +158,12 @@ class AgentSettings(BaseModel):
     unprompted_budget: BudgetSettings | None = Field(
         default=None, description="Replaces the bridge's `unprompted_budget` for this agent."
     )
+    issue_fallback: str | None = Field(
+        default=None,
+        examples=["cody"],
+        description="The agent that [takes over waiting issue tasks](issues.md#fallback) while "
+        "this one's provider is unavailable.",
+    )
 
     @field_validator("daily_cost_max", mode="before")
     @classmethod

@@ -9,7 +9,7 @@ A task is a row in `ledger.issue_tasks`, and gets a job only when its agent has 
     3. endings        settles a task that has no open job, and tells its owner
     4. pull_search    has the forge asked for a pull request that no result has named
 
-`terms` asks a runner for a chat's model and mode.
+`fallback` moves waiting tasks to another agent. `terms` asks a runner for a chat's model and mode.
 `lists` words `!issues`. The job runs like any other, with the additions in `worker.issue_tasks` and
 `worker.issue_pauses`.
 """

@@ -6,7 +6,7 @@ SELECT ghost, bool_or(has_running) AS has_running, bool_or(has_due) AS has_due,
        bool_or(needs_settling) AS needs_settling
   FROM (SELECT ghost, bool_or(state = 'running') AS has_running,
                bool_or(state = 'waiting' AND due_at <= statement_timestamp()) AS has_due,
-               bool_and(state = 'ended')
+               bool_and(state = 'ended' AND NOT bridge_has_tasks_behind(moved_from, owner))
                OR bool_or(CASE state WHEN 'running' THEN NOT bridge_has_open_job(task_id)
                                      WHEN 'waiting' THEN coalesce(paused_at, accepted_at) < statement_timestamp() - $1::interval
                                      ELSE false END) AS needs_settling
@@ -49,6 +49,7 @@ SELECT i.* FROM bridge_issues AS i JOIN turns USING (owner)
    AND NOT EXISTS (SELECT FROM bridge_issues AS other
                     WHERE other.ghost = $1 AND other.state = 'running' AND NOT other.summarised
                       AND NOT bridge_has_open_job(other.task_id))
+   AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = i.move_notice AND done_at IS NULL)
    AND NOT ($2 AND EXISTS (SELECT FROM bridge_delegations AS d
                             WHERE d.terminal_at IS NULL AND d.retry_at IS NULL AND NOT d.held
                               AND d.wait_cause IS DISTINCT FROM 'behind_failure'
@@ -153,7 +154,8 @@ WITH marked AS (
     UPDATE bridge_issues SET summarised = true
      WHERE ghost = $1 AND NOT summarised AND (room_id, owner) IN (
                SELECT room_id, owner FROM bridge_issues WHERE ghost = $1 AND NOT summarised
-                GROUP BY room_id, owner HAVING bool_and(state = 'ended' AND pull_check IS DISTINCT FROM 'due'))
+                GROUP BY room_id, owner HAVING bool_and(state = 'ended' AND pull_check IS DISTINCT FROM 'due'
+                                                        AND NOT bridge_has_tasks_behind(moved_from, owner)))
     RETURNING *
 )
 SELECT i.*, coalesce(t.cost, 0) AS cost, t.has_unpriced IS TRUE AS has_unpriced, t.is_guess

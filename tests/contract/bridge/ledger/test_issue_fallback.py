@@ -1,0 +1,177 @@
+"""While a provider pauses the queue, each task that has not begun moves once, and runs once."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge import crashpoints as points
+from corral.bridge import ports
+from corral.bridge.intake.notices import room_notices
+from corral.bridge.issues import fallback
+from corral.bridge.ledger.issue_tasks.issues import Acceptance
+from corral.core import crashpoints
+from corral.core.wire import issue_terms
+from corral.core.wire.issue_terms import Terms
+from corral.core.wire.issues import Model
+from tests.contract.bridge.ledger.chat import DIRECT
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
+from tests.contract.bridge.ledger.test_issue_tasks import DUE, FOREVER, SETTINGS, backlog
+
+__all__ = ["backlog"]
+pytestmark = pytest.mark.suite("ci")
+CODY, WITH_CODY = "@cody:example.org", "!cody:example.org"
+PAUSE = """INSERT INTO bridge_queue_pauses
+                  (pause_id, ghost, cause, detail, holders, due_at, met_by, tries)
+           VALUES ('p', 'scout', 'limit', '', '{}', now() + interval '1 hour', '{}', 1)"""
+HOLD = "UPDATE bridge_issues SET due_at = now() + interval '1 hour'"
+MOVED = "SELECT count(moved_from) FROM bridge_issues"
+
+
+class Agents:
+    """Plays both runners' side of a move. Scout's fallback is Cody."""
+
+    def __init__(self, chat, backlog):
+        self.chat = chat
+        self.backlog = backlog
+        self.passes = 0
+        self.terms = {
+            "scout": Terms(model=Model("haiku", "Haiku"), mode="plan", project="app", label="go"),
+            "cody": Terms(model=Model("mini", "Mini"), mode="agent", project="shop"),
+        }
+        self._send = chat.agent.send
+        chat.agent.send = self._receive
+
+    async def _receive(self, sent):
+        if not issue_terms.decode_query(sent.text):
+            return await self._send(sent)
+        terms = self.terms[sent.agent].encode()
+        return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, terms))
+
+    async def start(self, **of_cody):
+        url = self.chat.url
+        agents = {"scout": {"url": url, "issue_fallback": "cody"}, "cody": {"url": url, **of_cody}}
+        await self.chat.start(**SETTINGS, agents=agents)
+
+    async def pause(self, *numbers, **fields):
+        """Leave tasks waiting in a pause. Call it before the start."""
+        await self.backlog.accept(*numbers, model=Model("haiku", "Haiku"), **fields)
+        await self.chat.ledger.execute(HOLD)
+        await self.chat.ledger.execute(PAUSE)
+
+    async def count_moved(self):
+        enough = self.passes + 5
+        await self.chat.wait_for(lambda: self.passes >= enough, "the fallback's passes")
+        return await self.chat.ledger.fetchval(MOVED)
+
+    @property
+    def starts(self):
+        return [(sent.agent, sent.chat.issue.number) for sent in self.backlog.sent]
+
+    def list_posts(self, room):
+        events = self.chat.server.timeline(room)
+        return [event["content"]["body"] for event in events if "body" in event["content"]]
+
+
+@pytest.fixture
+def agents(chat, backlog, monkeypatch):
+    made = Agents(chat, backlog)
+    tick = fallback.Fallbacks.tick
+
+    async def count_pass(self, *names):
+        await tick(self, *names)
+        made.passes += 1
+
+    monkeypatch.setattr(fallback.Fallbacks, "tick", count_pass)
+    monkeypatch.setattr(fallback, "INTERVAL_S", 0.05)
+    monkeypatch.setattr(fallback, "RETRY_S", 0)
+    yield made
+    crashpoints.set_observer(None)
+
+
+@pytest.mark.suite("quick")
+async def test_tasks_move_once_after_one_notice_whatever_fails(chat, backlog, agents, monkeypatch):
+    armed = [points.ISSUE_MOVE_WRITTEN, points.ISSUE_MOVED]
+    may_post = asyncio.Event()
+    deliver = room_notices.RoomNotices._deliver_due
+
+    def fail_once(point):
+        if point in armed:
+            armed.remove(point)
+            raise RuntimeError(point)
+
+    async def deliver_later(notices):
+        await may_post.wait()
+        return await deliver(notices)
+
+    chat.server.set_member(ROOM, CODY)
+    await agents.pause(1, 2, 3, room_id=ROOM, by_label=True)
+    crashpoints.set_observer(fail_once)
+    monkeypatch.setattr(room_notices.RoomNotices, "_deliver_due", deliver_later)
+    await agents.start()
+    await chat.wait_for(lambda: not armed, "both crash points")
+    assert (await agents.count_moved(), agents.starts) == (1, [])
+    assert await backlog.accept(1) == [Acceptance.OPEN]
+
+    may_post.set()
+    await chat.wait_for(lambda: "tasks have ended" in str(agents.list_posts(ROOM)), "the summary")
+    assert agents.starts == [("cody", 1), ("cody", 2), ("cody", 3)]
+    notice, *results, summary = agents.list_posts(ROOM)
+    assert "go to cody, starting with issue 1. They run here" in notice
+    assert "Model: `Mini`" in notice
+    assert len(results) == 3
+    assert "All 3 issue tasks have ended, 3 with a pull request." in summary
+    task = backlog.sent[0].chat.issue
+    assert task == replace(task, project="shop", model="mini", mode_limit="plan", label="go")
+    assert task.by_label
+
+
+async def test_only_a_task_that_may_move_does(chat, backlog, agents):
+    await agents.pause(1)
+    await agents.start()
+    assert await agents.count_moved() == 0  # Alice has no chat with Cody
+    await chat.stop()
+    chat.server.create_room(WITH_CODY, ALICE, CODY)
+    await agents.start(allowed_senders=[BOB])
+    assert await agents.count_moved() == 0
+
+    terms = agents.terms["cody"]
+    agents.terms["cody"] = replace(terms, project="")
+    await agents.start()
+    assert await agents.count_moved() == 0
+    for table, change, undo in (
+        ("bridge_issues", "continues = true", "continues = false"),
+        ("bridge_issues", "moved_from = 'other'", "moved_from = NULL"),
+        ("bridge_queue_pauses", "cause = 'disk'", "cause = 'limit'"),
+    ):
+        await chat.ledger.execute(f"UPDATE {table} SET {change}")
+        agents.terms["cody"] = terms
+        await agents.count_moved()
+        assert await chat.ledger.fetchval("SELECT ghost FROM bridge_issues") == "scout"
+        agents.terms["cody"] = replace(terms, project="")
+        await chat.ledger.execute(f"UPDATE {table} SET {undo}")
+
+    agents.terms["cody"] = terms
+    await chat.wait_for_post("They run in your direct chat with it", DIRECT)
+    await chat.wait_for(lambda: "Opened it." in str(agents.list_posts(WITH_CODY)), "the result")
+
+
+async def test_the_first_agent_does_the_rest_once_it_works(chat, backlog, agents):
+    chat.server.set_member(ROOM, CODY)
+    backlog.set_processes(2)
+    backlog.scripts[1] = FOREVER
+    await agents.pause(1, 2, room_id=ROOM)
+    await agents.start()
+    await backlog.see_started(1)
+    assert await agents.count_moved() == 1
+    await chat.ledger.execute("DELETE FROM bridge_queue_pauses")
+    await chat.ledger.execute(DUE)
+    await backlog.see_started(1, 2)
+    assert agents.starts == [("cody", 1), ("scout", 2)]
+    assert backlog.sent[1].chat.issue.model == "haiku"
+
+
+@pytest.mark.parametrize("name", ["scout", "nobody"])
+async def test_the_fallback_must_be_another_agent(chat, name):
+    with pytest.raises(ValueError, match=r"agents\.scout\.issue_fallback: must be another agent"):
+        await chat.start(scout={"issue_fallback": name})
