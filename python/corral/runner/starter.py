@@ -178,9 +178,11 @@ class Starter:
         if not plans or self._channels is None:
             return {}
         from corral.runner.acp.source import AcpSource
+        from corral.runner.checks.queue import CheckQueue
         from corral.runner.projects.attachments.provenance import Activity
 
         activity = Activity()  # sources can share a directory
+        check_queue = CheckQueue()
         return {
             name: AcpSource(
                 self._agent,
@@ -190,6 +192,7 @@ class Starter:
                 self._launcher,
                 activity,
                 self._countings.find(name),
+                check_queue,
             )
             for name, plan in plans.items()
         }

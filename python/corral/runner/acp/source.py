@@ -1,7 +1,7 @@
 """Assemble what one ACP source has: its clones, conversations, pushes and issue tasks."""
 
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,6 +16,7 @@ from corral.runner.acp.start_queue import StartQueue
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.work.work_log import WorkStore
 from corral.runner.acp.workplace import Workplace
+from corral.runner.checks.queue import CheckQueue
 from corral.runner.projects.attachments.provenance import Activity
 from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.clones.clone_paths import locate_check_clone
@@ -51,6 +52,7 @@ class AcpSource:
         launcher: Launcher,
         activity: Activity,
         counting: Counting | None,
+        check_queue: CheckQueue,
     ) -> None:
         self.agent = agent
         self.name = name
@@ -92,7 +94,7 @@ class AcpSource:
         if any(plan.projects.get(project, {}).get("check") for project in plan.forges):
             self._open_checks()
         if plan.forges:
-            self._open_forges()
+            self._open_forges(check_queue)
         self.push_lines = PushLines(agent, name, self.pushes, self.work, self.find_channel)
         if plan.forges:
             self.spool.complete = self.push_lines.complete_late
@@ -132,19 +134,31 @@ class AcpSource:
         self.check_runner = CheckRunner(self.plan, self._launcher, self.git, clone, secret_files)
         self.check_runner.on_start = self._report_background_work
 
-    def _open_forges(self) -> None:
+    def _open_forges(self, check_queue: CheckQueue) -> None:
         from corral.runner.acp.busy_conversations import list_busy
+        from corral.runner.checks.checker import Checker
+        from corral.runner.checks.repository import CheckRepositories
         from corral.runner.follow.follower import Follower
         from corral.runner.forge.push_reports import PushReports
+        from corral.runner.forge.records.pull_checks import locate_checks
 
+        scope = (self.agent, self.name)
+        checker = Checker(
+            plan=self.plan,
+            directory=locate_checks(self._channels, ".".join(scope)),
+            repositories=CheckRepositories(scope, self.plan, self._channels, self.git),
+            runner=self.check_runner,
+            queue=check_queue,
+        )
         self.pushes = PushReports(self.agent, self.plan, self._channels, self.git)
         self.follower = Follower(
-            scope=(self.agent, self.name),
+            scope=scope,
             plan=self.plan,
             channels=self._channels,
             git=self.git,
             spool=self.spool,
             list_busy=lambda: list_busy(self.roster, self.projects),
+            checker=checker,
         )
         self.pushes.on_message = self.follower.end_message
         self.pushes.on_cost = self.follower.record_cost
@@ -181,6 +195,7 @@ class AcpSource:
         workplace.is_busy = lambda: self.roster.has_writers(workplace.directory)
         if self.follower is not None:
             workplace.is_followed = self.follower.is_followed
+            workplace.on_base = partial(self.follower.check_base, channel)
         return Conversation(
             agent=self.agent,
             plan=self.plan,

@@ -33,7 +33,7 @@ from corral.runner.projects.projects import (
     Projects,
     is_choice,
 )
-from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.protocol.forge_route import ForgeRoute, find_upstream
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import escape
@@ -104,6 +104,8 @@ class Workplace:
         self.channel = channel
         self.is_busy: Callable[[], bool] = lambda: False  # with background work or a terminal
         self.is_followed: Callable[[str, str], bool] = lambda _project, _branch: False
+        # Before each request in a project with a token, with the base for its pull requests.
+        self.on_base: Callable[[PrepareRequest, str], None] = lambda _request, _base: None
         self.meter: MeterSpec | None = None  # if its proxy counts the model calls
         self._follow_up_clone: UsedClone | None = None  # in place of a `MergeWatch`
         self._merges: MergeWatch | None = None  # once an agent starts in a clone
@@ -111,6 +113,8 @@ class Workplace:
         self._briefing = ""  # about its pull requests, for the next prompt
         self._manifest = Manifest()
         self._introduction: list[str] = []  # for the first prompt of a process
+        self._may_ask_for_hosts: bool | None = None  # None without a closed network
+        self._knows_check = False
         self._has_moved = False  # to another home, which the introduction says
         self._plan = plan
         self._projects = projects
@@ -176,6 +180,7 @@ class Workplace:
         network = _OPEN_NETWORK
         if sandbox.plan.network:
             network = _CLOSED_NETWORK.format(hosts=self._describe_hosts(sandbox.plan.network))
+            self._may_ask_for_hosts = sandbox.plan.network.may_ask
         self._introduction.append(_SANDBOX_FOR_AGENT.format(network=network))
         # The runner writes there. As a mount point, it cannot be replaced with a link.
         self.uploads.create_directory()
@@ -362,9 +367,25 @@ class Workplace:
                 lineage.write_holding(self.location.project, self._holding)
         if self._merges is not None:
             notes.append(self._merges.take_note())
+        notes += self._describe_check()
         notes.append(self._briefing)
         self._briefing = ""
         return join_paragraphs(*notes)
+
+    def _describe_check(self) -> list[str]:
+        """Return the notes on the project's check: once for a chat, and always for a task."""
+        is_task = any(map(self.channel.has_record, (records.ISSUE, records.FOLLOW_UP)))
+        command = self._project.get("check") if self._project else ""
+        if not is_task and (self._knows_check or not command):
+            return []
+        from corral.runner.checks import texts
+
+        self._knows_check = True
+        notes = [texts.describe_command(command)] if command else []
+        if is_task and self._may_ask_for_hosts is not None:
+            may_ask = self._may_ask_for_hosts and self._plan.permissions != "deny"
+            notes.append(texts.describe_host_requests(may_ask=may_ask))
+        return notes
 
     async def _update_follow_up_clone(self, clone: UsedClone, request: PrepareRequest) -> None:
         from corral.runner.projects.clones.follow_up_clones import update_clone
@@ -431,6 +452,8 @@ class Workplace:
         route = self._find_route()
         if self._projects is None or route is None:
             return False
+        if not find_upstream(route, route["base"]):  # otherwise Corral opens no pull request
+            self.on_base(request, route["base"])
         self._lookups = self._lookups or Lookups(self._projects.git)
         briefing = await conversations.brief_model(self._lookups, route)
         self._briefing = briefing.note

@@ -2,6 +2,13 @@
 
 The code under test is hostile. It gets less than the agent had, and only the runner writes results.
 
+A result for each tree:
+
+    checker       returns the stored result, or else waits for a run and stores that
+    queue         lets one run go at a time
+    result_store  keeps the results
+    texts         words them, and tells the model of the check
+
 One run, which a rehearsal shares:
 
     runs          makes a clone, runs the command, and removes both. Start here

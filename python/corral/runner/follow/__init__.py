@@ -18,6 +18,9 @@ failing polls. `records` and `snapshots` define the stored data. `texts` and `ov
 wording. `labels` polls for issues that are handed over by a label, within the same budget.
 `writer_checks` finds the projects whose forge does not say who may write.
 
+In a project with a check, `checking` runs Corral's own: `pull_checks` on each pull request, where
+it becomes one more check in step 3, and `base_checks` on the base of a backlog.
+
 These terms are used throughout:
 
 - A *record* is what Corral stores about one pull request, and a *snapshot* is the part of it that

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from corral.core.clock import wall_ms
 from corral.core.diagnosis.findings import Finding
@@ -23,7 +23,7 @@ from corral.runner.follow.tracker import JournalTracker
 from corral.runner.follow.turns import TurnDecision
 from corral.runner.follow.writer_checks import WriterChecks
 from corral.runner.forge import conversations
-from corral.runner.forge.records import journal, sightings
+from corral.runner.forge.records import journal, pull_checks, sightings
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.statuses.status import Status
 from corral.runner.projects.repositories.git import Git
@@ -31,9 +31,13 @@ from corral.runner.protocol.messages import REPLY_OUTCOMES, PrepareRequest, RunO
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.storage import records
-from corral.runner.storage.directories import Channel
+from corral.runner.storage.directories import Channel, remove_tree
 from corral.runner.storage.spool import Spool
 from corral.runner.tasks import report_errors
+
+if TYPE_CHECKING:
+    from corral.runner.checks.checker import Checker
+    from corral.runner.follow.checking import Checking
 
 RETRY_WAIT_MS: Final = 3_600_000  # an automatic retry that is this late no longer starts
 RESET_WAIT_MAX_MS: Final = 6 * 3_600_000  # no retry waits longer for a usage limit to reset
@@ -73,8 +77,17 @@ class Follower:
         git: Git,
         spool: Spool,
         list_busy: Callable[[], Iterable[BusyConversation]],
+        checker: Checker | None = None,
     ) -> None:
         agent, source = scope
+        self._checker = checker
+        self._checks_directory = pull_checks.locate_checks(channels, f"{agent}.{source}")
+        names = [name for name in plan.forges if tracker.is_followed(plan, name)]
+        self._check_folders = {
+            name: pull_checks.locate_folder(self._checks_directory, name)
+            for name in names
+            if checker and checker.has_check(name)
+        }
         self._channels = channels
         self._list_busy = list_busy
         directory = channels / f"pulls-{agent}"
@@ -88,15 +101,24 @@ class Follower:
             homes=conversations.locate_homes(agent, channels),
             is_in_use=self._is_in_use,
             may_be_in_use=partial(self._is_in_use, asks_git=False),
+            checks=self._check_folders,
         )
-        names = [name for name in plan.forges if tracker.is_followed(plan, name)]
         self._pollers = {name: Poller(name, context) for name in names}
+        self._checking = self._open_checking(spool)
         labels = channels / f"labels-{agent}" / source
         self._label_poller = LabelPoller(labels, context, spool)
         self._writer_checks = WriterChecks(plan, git)
         self._tasks: list[asyncio.Task[None]] = []
         self._terminals: dict[Path, asyncio.Task[None]] = {}  # by conversation
         self._in_commands: set[Path] = set()  # conversations whose next reply is not the model's
+
+    def _open_checking(self, spool: Spool) -> Checking | None:
+        if not (self._checker and self._check_folders):
+            return None
+        from corral.runner.follow.checking import Checking
+
+        pollers = {name: self._pollers[name] for name in self._check_folders}
+        return Checking(pollers, self._store, self._checker, self._checks_directory, spool)
 
     def start(self) -> None:
         """Catch up with what happened before this runner started, and begin to poll.
@@ -109,9 +131,17 @@ class Follower:
         for record in list(self._store.records.values()):
             if record.project not in self._pollers and not record.skips_past:
                 self._save(replace(record, skips_past=True))
+        for folder in pull_checks.list_folders(self._checks_directory):
+            if folder.name not in self._check_folders:
+                remove_tree(folder)
+        if self._checking:
+            self._tasks.append(self._checking.start(self._read_busy_journals))
         for poller in self._pollers.values():
             self._tasks.append(report_errors(asyncio.create_task(poller.keep_polling())))
         self._tasks.append(report_errors(asyncio.create_task(self._keep_records_current())))
+        if self._checker:
+            removing = self._keep_removing_checks(self._checker)
+            self._tasks.append(report_errors(asyncio.create_task(removing)))
         self._tasks += self._label_poller.start()
         self._tasks += self._writer_checks.start()
 
@@ -128,13 +158,27 @@ class Follower:
                         self._store.expire(record)
             await asyncio.sleep(UPKEEP_INTERVAL_S)
 
+    async def _keep_removing_checks(self, checker: Checker) -> None:
+        """Delete what checks have stored and no longer use, until cancelled."""
+        while True:
+            if self._checking:
+                self._checking.remove_unused()
+            await checker.remove_unused()
+            await asyncio.sleep(UPKEEP_INTERVAL_S)
+
+    def _read_busy_journals(self) -> None:
+        for busy in self._list_busy():
+            self._tracker.catch_up(busy.channel)
+
     async def close(self) -> None:
-        """Stop polling."""
+        """Stop polling and checking."""
         tasks = [*self._tasks, *self._terminals.values()]
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
+        if self._checking:
+            await self._checking.close()
 
     def watch_terminal(self, channel: Channel, is_open: Callable[[], bool]) -> None:
         """Follow what the conversation's terminal pushes and opens, until that is closed.
@@ -209,6 +253,15 @@ class Follower:
             return await self._decide_turn(channel, request)
         except OSError:
             return TurnDecision(reply=texts.NOT_RECORDED)
+
+    def check_base(self, channel: Channel, request: PrepareRequest, base: str) -> None:
+        """If the request starts an issue task, see that its backlog's base gets checked."""
+        assignment = request.origin.issue
+        if not (assignment and self._checking and self._checking.has_project(assignment.project)):
+            return
+        address = self._tracker.read_address(channel)
+        if address and assignment.starts:
+            self._checking.bases.request(assignment.project, base, address, assignment)
 
     async def _decide_turn(self, channel: Channel, request: PrepareRequest) -> TurnDecision:
         """Return the prompt of a job to fix a pull request, or its reply if it must not run.
@@ -318,8 +371,7 @@ class Follower:
         They are the ones that were pushed from the chat's home directory. A group also gets
         those that were pushed from its room, so that it keeps them through a room upgrade.
         """
-        for busy in self._list_busy():
-            self._tracker.catch_up(busy.channel)
+        self._read_busy_journals()
         entries = []
         for poller in self._pollers.values():
             for record in poller.list_records():

@@ -66,6 +66,7 @@ _CHECK_FIELDS: Final = (
     "missing",
     "unstarted",
     "reason",
+    "remark",
 )
 _REVIEW_FIELDS: Final = (
     "approved_by",
@@ -412,6 +413,9 @@ class _Poll:
         failures = identify_failures(facts.checks or ())
         if not (failures and self._request.may_fix):
             return False
+        failures -= identify_failures([one for one in facts.checks or () if one.fails_on_base])
+        if not failures:
+            return True
         if pull.base not in self._base_failures:
             checks = []
             try:

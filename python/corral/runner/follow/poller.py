@@ -3,8 +3,8 @@
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -65,6 +65,7 @@ class PollerContext:
     homes: Path  # the folder of `forge.records.home_branches`
     is_in_use: Callable[[PullRecord], Awaitable[bool]]  # whether a request works on it now
     may_be_in_use: Callable[[PullRecord], Awaitable[bool]]  # the same, without running git
+    checks: Mapping[str, Path] = field(default_factory=dict)  # `ForgeRoute.checks`, by project
 
 
 class Poller:
@@ -88,7 +89,10 @@ class Poller:
     @property
     def route(self) -> ForgeRoute:
         """The project's forge and token. Read anew each time, because the token can be replaced."""
-        return self._context.plan.forges[self.project]
+        route = self._context.plan.forges[self.project]
+        if folder := self._context.checks.get(self.project):
+            return route | {"checks": str(folder)}
+        return route
 
     @property
     def _poll_cost_min(self) -> int:

@@ -8,6 +8,7 @@ that has the same turn id, so the daemon drops it.
 import contextlib
 import json
 import os
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -21,7 +22,7 @@ from corral.core.wire.pulls import EventKind, PullEvent
 from corral.core.wire.run_facts import RunFacts
 from corral.runner.follow import event_rules, texts
 from corral.runner.follow.event_rules import PendingEvent
-from corral.runner.follow.records import ENDED, RETENTION_MS, PullRecord, parse_record
+from corral.runner.follow.records import ENDED, RETENTION_MS, Address, PullRecord, parse_record
 from corral.runner.protocol import messages
 from corral.runner.protocol.messages import Late, RunOutcome, RunResult
 from corral.runner.replies.quiet import QUIET_REPLY
@@ -46,6 +47,7 @@ class RecordStore:
 
     def __init__(self, directory: Path, spool: Spool) -> None:
         self.records: dict[str, PullRecord] = {}
+        self.listeners: list[Callable[[str], None]] = []  # each gets a changed record's project
         self._directory = directory
         self._spool = spool
         self._unreadable: list[Path] = []
@@ -59,14 +61,18 @@ class RecordStore:
         alone, unless this read is the first that is late enough to show all of the last change,
         or ends polling.
         """
-        if not self._is_routine_read(record):
-            write_durably(self._locate(record), json.dumps(record.to_json()).encode())
+        if self._is_routine_read(record):
+            self.records[record.key] = record
+            return record
+        write_durably(self._locate(record), json.dumps(record.to_json()).encode())
         self.records[record.key] = record
+        self._tell_listeners(record)
         return record
 
     def remove(self, record: PullRecord) -> None:
         self._locate(record).unlink(missing_ok=True)
         self.records.pop(record.key, None)
+        self._tell_listeners(record)
 
     def list_faults(self) -> list[Finding]:
         """Return an alert for each unreadable file, until it is deleted or replaced."""
@@ -140,6 +146,10 @@ class RecordStore:
         text = texts.format_unreadable(record, error)
         self._publish(replace(record, is_reported_unreadable=True), event, text)
 
+    def _tell_listeners(self, record: PullRecord) -> None:
+        for listener in self.listeners:
+            listener(record.project)
+
     def _is_routine_read(self, record: PullRecord) -> bool:
         """Whether only the time of the last read has changed, so that no write is needed.
 
@@ -154,18 +164,7 @@ class RecordStore:
 
     def _publish(self, record: PullRecord, event: PullEvent, text: str) -> None:
         """Store the record with the event in its `outgoing`, and then try to send the event."""
-        address = record.address
-        facts = RunFacts(pull_event=event).to_json()
-        result = RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True, facts=facts)
-        late = Late(
-            turn=self._spool.new_id(),
-            result=result,
-            after="",  # it waits for no reply
-            after_attempt=0,
-            sender=os.fsencode(address.sender) or None,
-            channel=os.fsencode(address.channel),
-            thread=os.fsencode(address.thread) or None,
-        )
+        late = build_late(self._spool, record.address, event, text)
         outgoing = [*record.outgoing, messages.encode_event(late).decode()]
         record = self.save(
             replace(
@@ -204,6 +203,20 @@ class RecordStore:
     def _locate(self, record: PullRecord) -> Path:
         """Return the path of the record's JSON file."""
         return self._directory / f"{record.key}.json"
+
+
+def build_late(spool: Spool, address: Address, event: PullEvent, text: str) -> Late:
+    """Return the late output that takes an event and its notice to this address."""
+    facts = RunFacts(pull_event=event).to_json()
+    return Late(
+        turn=spool.new_id(),
+        result=RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True, facts=facts),
+        after="",  # it waits for no reply
+        after_attempt=0,
+        sender=os.fsencode(address.sender) or None,
+        channel=os.fsencode(address.channel),
+        thread=os.fsencode(address.thread) or None,
+    )
 
 
 def _is_merged(record: PullRecord) -> bool:

@@ -5,6 +5,7 @@ only in code spans, and a prompt has none of it.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from corral.core.text import fit_code_span, join_paragraphs, printable
@@ -19,6 +20,7 @@ from corral.runner.follow.event_rules import (
 from corral.runner.follow.records import PullRecord
 from corral.runner.follow.snapshots import Snapshot
 from corral.runner.forge.facts import ReviewVerdict
+from corral.runner.forge.records.pull_checks import NAME
 from corral.runner.forge.reporting.push_texts import format_branch, format_link
 from corral.runner.forge.setup.writer_access import REMEDY
 from corral.runner.forge.statuses.status import REASON_MAX_CHARS, Status
@@ -76,6 +78,8 @@ def format_notice(record: PullRecord, snapshot: Snapshot, pending: PendingEvent)
 
     It also says why the agent is not asked to fix a problem.
     """
+    if FixObstacle.FAILS_ON_BASE in pending.obstacles and NAME in snapshot.status.failed:
+        snapshot = replace(snapshot, status=replace(snapshot.status, remark=""))  # it says the same
     ordered = sorted(pending.conditions, key=lambda one: list(ConditionKind).index(find_kind(one)))
     sentences = [_describe_condition(snapshot, condition) for condition in ordered]
     if pending.obstacles:
@@ -124,7 +128,7 @@ def _describe_condition(snapshot: Snapshot, condition: str) -> str:
         case ConditionKind.MISSING:
             return f"A required check is missing: {_list_names(status.missing)}."
         case ConditionKind.CANCELLED:
-            return f"A check was cancelled: {_list_names(status.cancelled)}."
+            return _describe_cancellation(status)
         case ConditionKind.WAITING:
             return f"A check waits for a person: {_list_names(status.waiting)}."
         case ConditionKind.PASSED:
@@ -142,7 +146,14 @@ def _describe_failure(status: Status) -> str:
     sentence = f"A check has failed: {_list_names(status.failed)}."
     if status.reason:
         sentence += f" The reason: {_quote(status.reason, REASON_MAX_CHARS)}."
-    return sentence
+    return f"{sentence} {status.remark}".strip()
+
+
+def _describe_cancellation(status: Status) -> str:
+    """Return the sentences on cancelled checks, and on Corral's own if that was not run."""
+    if not status.cancelled:
+        return status.remark
+    return f"A check was cancelled: {_list_names(status.cancelled)}. {status.remark}".strip()
 
 
 def _describe_end(snapshot: Snapshot) -> str:

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from corral.core.text import join_paragraphs, sanitise_file_name
-from corral.runner.forge.records import home_branches, journal
+from corral.runner.forge.records import home_branches, journal, pull_checks
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.reporting.lookups import Lookups
 from corral.runner.forge.reporting.push_texts import format_branch
@@ -85,6 +85,9 @@ def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> 
     route["home"] = str(_locate_home(agent, channel))
     route["chat_mark"] = str(channel.locate_record(records.SERVES_CHAT))
     route["sightings"] = str(channel.locate_record(records.FORGE_SIGHTINGS))
+    if project := channel.read_record(records.PROJECT).get("name"):
+        checks = pull_checks.locate_checks(channel.directory.parent, channel.scope)
+        route["checks"] = str(pull_checks.locate_folder(checks, project))
     if follow_up := channel.find_record(records.FOLLOW_UP):
         route["follow_up"] = follow_up
     elif channel.has_record(records.FOLLOW_UP):  # damaged, so it gets the stricter rules

@@ -106,6 +106,9 @@ class Check(NamedTuple):
     origin: str = ""  # what runs it, such as a workflow, in terms that all branches share
     base_name: str = ""  # its name on a base branch, if that can differ
     app: int | None = None  # the GitHub app that reports it, if the forge says
+    is_corrals: bool = False  # Corral's own check, for which `CANCELLED` means "not run"
+    remark: str = ""  # Corral's sentence on that check, such as why it was not run
+    fails_on_base: bool = False  # known only of that check
 
 
 class ReviewVerdict(StrEnum):

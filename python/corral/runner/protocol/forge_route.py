@@ -35,6 +35,7 @@ class ForgeRoute(TypedDict):
     chat_mark: NotRequired[str]  # likewise: a file that exists once it has served a person's chat
     sightings: NotRequired[str]  # likewise: the file of `forge.records.sightings`
     search_path: NotRequired[str]  # likewise: a PATH with git that no agent can change
+    checks: NotRequired[str]  # the folder of `forge.records.pull_checks`, which may not exist
     follow_up: NotRequired[FollowUp]  # see `forge.pushing.follow_ups`
     issue: NotRequired[int]  # the number, in an issue task's conversation
     is_by_label: NotRequired[bool]  # that task has a follow-up turn's limits

@@ -85,7 +85,7 @@ class Channel(RecordSet):
 
     def __init__(self, root: Path, session: str, scope: str = "") -> None:
         super().__init__(root, session)
-        self._scope = scope  # keeps the places of different agents and sources apart
+        self.scope = scope  # keeps the places of different agents and sources apart
         self.session = session
         self._session_file = self.locate_record(records.SESSION)
 
@@ -102,7 +102,7 @@ class Channel(RecordSet):
 
     def find_place(self, place: str) -> Channel:
         """Return the holder of the records that outlast this channel. Without a place, itself."""
-        return Channel(self.directory.parent, f"{self._scope}\n{place}") if place else self
+        return Channel(self.directory.parent, f"{self.scope}\n{place}") if place else self
 
     def remove_if_empty(self) -> None:
         """Most channels never store anything, and a producer may use one per message."""

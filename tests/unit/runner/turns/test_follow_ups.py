@@ -52,9 +52,10 @@ class Chat:
         )
         await self.restart()
 
-    async def restart(self, follow="fix", **settings):
+    async def restart(self, follow="fix", project=(), **settings):
+        shop = {"path": str(self.shop.home / "shop"), "follow": follow, **dict(project)}
         await self.runner.start(
-            projects={"shop": {"path": str(self.shop.home / "shop"), "follow": follow}},
+            projects={"shop": shop},
             default_project="shop",
             env_files=[self.shop.home / "secrets"],
             late_output=True,

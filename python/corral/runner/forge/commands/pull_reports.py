@@ -187,7 +187,7 @@ def _select_failures(checks: Sequence[Check]) -> list[Check]:
 
 async def _read_failure(forge: Forge, commit: str, check: Check) -> str:
     """Return the quoted end of a check's log, or else what the forge says about the failure."""
-    log = ""
+    log = check.detail if check.is_corrals else ""
     title = "The forge offers no log of this check:"
     try:
         if check.job:

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.facts import DiscussionPart, Pull
-from corral.runner.forge.records import home_branches
+from corral.runner.forge.records import home_branches, pull_checks
 from corral.runner.forge.statuses.status import Facts
 
 
@@ -35,8 +35,11 @@ async def read_pull(forge: Forge, pull: Pull) -> Facts:
 
 
 async def add_checks(forge: Forge, facts: Facts) -> Facts:
-    """Read the commit's CI checks from the forge, and return `facts` with them added."""
+    """Read the commit's CI checks from the forge, and return `facts` with them and Corral's own."""
     checks = await forge.list_checks(facts.commit, facts.pull)
+    if "checks" in forge.route:
+        own = await asyncio.to_thread(pull_checks.read_check, forge.route, facts.pull, facts.commit)
+        checks = [own, *checks] if own else checks
     return facts._replace(checks=checks, caveat=forge.caveat)
 
 

@@ -69,6 +69,7 @@ class Status:
     missing: tuple[str, ...] = ()
     unstarted: tuple[str, ...] = ()  # those of `failed` that the forge did not start
     reason: str = ""  # the forge's text on the first failure whose cause is in no log
+    remark: str = ""  # on Corral's own check. If that was not run, it is not among `cancelled`.
 
     @property
     def has_only_unstarted_failures(self) -> bool:
@@ -90,6 +91,7 @@ def make_status(facts: Facts) -> Status:
     """Summarise the facts. Checks that were not read are unknown, and never count as passed."""
     checks = facts.checks or ()
     failures = _select_checks(checks, CheckState.FAILED)
+    of_forge = [check for check in checks if not check.is_corrals]
     verdicts = _find_verdicts(facts.comments or ())
     approvers = [author for author in verdicts if verdicts[author] is ReviewVerdict.APPROVED]
     objectors = [
@@ -106,12 +108,13 @@ def make_status(facts: Facts) -> Status:
         checks=_combine_checks(facts.checks),
         check_count=sum(not check.is_group for check in checks),
         failed=_list_check_names(checks, CheckState.FAILED),
-        cancelled=_list_check_names(checks, CheckState.CANCELLED),
+        cancelled=_list_check_names(of_forge, CheckState.CANCELLED),
         running=_list_check_names(checks, CheckState.RUNNING),
         waiting=_list_check_names(checks, CheckState.WAITING),
         missing=_list_check_names(checks, CheckState.MISSING),
         unstarted=tuple(check.name for check in failures if not check.has_started),
         reason=_find_reason(failures),
+        remark=" ".join(check.remark for check in checks if check.remark),
         caveat=facts.caveat,
         has_conflict=_find_conflict(facts),
         approved_by=tuple(filter(facts.writers.get, approvers)),
@@ -151,10 +154,10 @@ def _combine_checks(checks: Sequence[Check] | None) -> ChecksResult:
 
 
 def _select_checks(checks: Sequence[Check], state: CheckState) -> list[Check]:
-    """Return the checks in this state. Workflows count only if no job is in it."""
+    """Return the checks in this state. Workflows count only if none of the forge's jobs is."""
     matching = [check for check in checks if check.state is state]
     jobs = [check for check in matching if not check.is_group]
-    return jobs or matching
+    return jobs if any(not job.is_corrals for job in jobs) else matching
 
 
 def _list_check_names(checks: Sequence[Check], state: CheckState) -> tuple[str, ...]:

@@ -39,6 +39,8 @@ def _describe_checks(status: Status) -> str:
         )
     elif status.failed:
         sentences.append(_count_checks(status.failed, "has failed", "have failed"))
+    if status.remark:
+        sentences.append(status.remark)
     if status.cancelled:
         sentences.append(_count_checks(status.cancelled, "was cancelled", "were cancelled"))
     if status.running:
