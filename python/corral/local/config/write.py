@@ -176,6 +176,22 @@ def add_allowed_hosts(directory: Path, name: str, hosts: Sequence[str], report: 
     if not table.get("isolate"):
         raise ConfigError(f"{file.path} does not isolate {name}", hint="start it with --save")
     table["allowed_hosts"] = list(dict.fromkeys([*table.get("allowed_hosts", ()), *hosts]))
+    _store_edit(file, tables, directory, report)
+
+
+def save_check(directory: Path, name: str, project: str, command: str, report: Report) -> None:
+    """Save the `check` of an agent's project. Raises `ConfigError`."""
+    file = ConfigFile.find(directory)
+    tables = file.tables
+    projects = tables.get("agents", {}).get(name, {}).get("projects", {})
+    if project not in projects:
+        problem = f"{file.path} has no project {project} for {name}"
+        raise ConfigError(problem, hint="set its check where you have set its path")
+    projects[project]["check"] = command
+    _store_edit(file, tables, directory, report)
+
+
+def _store_edit(file: ConfigFile, tables: Tables, directory: Path, report: Report) -> None:
     if file.generated:
         _generate(file, tables)
     else:

@@ -108,7 +108,8 @@ def main() -> None:
     agent, project, *command = json.load(sys.stdin)
     try:
         setup = _build_setup(agent, project, command)
-        results = run_rehearsal(setup).results
+        report = run_rehearsal(setup)
+        results = report.results
         restart = f"Run: systemctl restart cowboy-runner-{agent}"
         results += check_runner(setup, settings_of_host().runner_socket(agent), restart)
     except KeyboardInterrupt:
@@ -118,7 +119,12 @@ def main() -> None:
         sys.exit(getattr(error, "exit_code", 74))
     word = partial(word_remedy, agent, project)
     failure = "Fix these, run nixos-rebuild switch, and repeat."
-    sys.exit(print_results(results, word, failure=failure))
+    status = print_results(results, word, failure=failure)
+    if report.unsaved_check:
+        option = f"services.cowboy.agents.{agent}.runner.projects.{project}.check"
+        value = _quote_for_nix(report.unsaved_check)
+        print_remark(f"to test each pull request with this command, set {option} = {value};")
+    sys.exit(status)
 
 
 def _build_setup(agent: str, project: str, command: Sequence[str]) -> Setup:
@@ -150,7 +156,10 @@ def word_remedy(agent: str, project: str, remedy: Remedy, value: str) -> str:
     if remedy is Remedy.HOST and name in LOCAL_NAMES:
         service = f"services.cowboy.hostServices.NAME.port = {port}"
         return f'Set {service}, and add "NAME" to {option}.hostServices.'
-    text = json.dumps(value, ensure_ascii=False).replace("${", r"\${")
     return _ADVICE[remedy].format(
-        value=text, agent=option, project=f"{option}.runner.projects.{project}"
+        value=_quote_for_nix(value), agent=option, project=f"{option}.runner.projects.{project}"
     )
+
+
+def _quote_for_nix(value: str) -> str:
+    return json.dumps(value, ensure_ascii=False).replace("${", r"\${")

@@ -143,7 +143,11 @@ def main(argv: Sequence[str]) -> int:
     add = parser.add_argument
     add("--dir", type=Path, help="default: the deployment of this directory, or the service")
     add("--agent", metavar="NAME", help="default: the only one with a sandbox")
-    add("--project", metavar="NAME", help="rehearse COMMAND, a commit and a push in a new clone")
+    add(
+        "--project",
+        metavar="NAME",
+        help="rehearse COMMAND or the saved check, a commit and a push in a new clone",
+    )
     add("--login", action="store_true", help="log a preset's agent in with a subscription")
     add(
         "--ssh-key",
@@ -154,11 +158,10 @@ def main(argv: Sequence[str]) -> int:
     add("command", nargs="*", metavar="COMMAND", help="put -- before it")
     try:
         given = parser.parse_args(argv)
-        actions = [given.login, given.ssh_key is not None, bool(given.command)]
-        if given.project is not None and not given.command:
-            parser.error("--project needs a command, such as: -- make test")
+        has_command = bool(given.command) or given.project is not None
+        actions = [given.login, given.ssh_key is not None, has_command]
         if actions.count(True) != 1:
-            parser.error("expected either --login, --ssh-key or -- COMMAND")
+            parser.error("expected either --login, --ssh-key, --project or -- COMMAND")
     except SystemExit as error:
         return 64 if error.code else 0
     try:

@@ -4,6 +4,7 @@ import contextlib
 import io
 import json
 import shlex
+import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -12,11 +13,13 @@ from typing import Final
 
 from corral.core.errors import UsageError
 from corral.core.http import proxies
+from corral.core.text import printable
 from corral.cowboy.config import SourcesFile, load_sources, parse_sources
 from corral.cowboy.runner_plans import build_plans
-from corral.local import hints
+from corral.local import hints, terminal
 from corral.local.config.configuration import Configuration
 from corral.local.config.declarations import AGENT_SETTINGS
+from corral.local.config.write import save_check
 from corral.local.sandbox.host_offers import offer_hosts
 from corral.local.sandbox.rehearsal_runs import (
     find_source,
@@ -30,6 +33,7 @@ from corral.local.stack import topology, unit_file
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.starting import options as up_options
+from corral.local.starting.reporting import print_finding
 from corral.runner.environment import Inheritance
 from corral.runner.network.hosts import Host
 from corral.runner.protocol.names import CLONES_FOLDER
@@ -60,7 +64,28 @@ def rehearse_project(
         offered.update(new)
         network = setup.sandbox.network
         if not (network and offer_hosts(setup.sandbox, network, new)):
-            return _print_report(report, configuration, setup)
+            break
+    status = _print_report(report, configuration, setup)
+    if report.unsaved_check:
+        _offer_check(configuration, setup)
+    return status
+
+
+def _offer_check(configuration: Configuration, setup: Setup) -> None:
+    """Offer to save the rehearsed command as the project's check."""
+    sys.stdout.flush()
+    project = setup.project
+    if not terminal.has_terminal():
+        flag = f"--project-check {shlex.quote(f'{project}={setup.check}')}"
+        print_remark(f"to save the command, repeat this in a terminal, or start with --add {flag}")
+        return
+    terminal.discard_input()  # the command may have made the terminal type an answer
+    question = f"Save the command as the check that tests each pull request of {project}"
+    if setup.saved_check:
+        question += f", in place of `{setup.saved_check}`"
+    if terminal.ask_yes_or_no(printable(f"{question}? [y/N] ")):
+        save_check(configuration.directory, setup.agent, project, setup.check, print_finding)
+        print_remark("the agent has the check after its restart")
 
 
 def read_configuration(directory: Path) -> Configuration:

@@ -37,6 +37,9 @@ def find_source(
 
 def run_rehearsal(setup: Setup) -> Report:
     """Raises `CorralError`, `OSError`, and after a signal `KeyboardInterrupt`."""
+    if not setup.check:
+        hint = "give the command that tests it, such as: -- make test"
+        raise UsageError(f"{setup.project} has no saved check to rehearse", hint=hint)
     print_remark(f"rehearsing {setup.project} in a throwaway clone")
     try:
         return asyncio.run(_run_until_signal(setup))

@@ -164,7 +164,13 @@ class Workplace:
 
     def build_wrapper(self, plan: AcpPlan) -> list[str]:
         """Return the words that source the project's script before the agent."""
-        timeout_s = min(environment_script.TIMEOUT_S, plan.turn_timeout_s / 2)
+        timeout_s = environment_script.TIMEOUT_S
+        is_task = self.channel.has_record(records.ISSUE) or self.channel.has_record(
+            records.FOLLOW_UP
+        )
+        if is_task and self._project:  # nobody waits for its start
+            timeout_s = max(timeout_s, self._project.get("check_timeout_s", 0))
+        timeout_s = min(timeout_s, plan.turn_timeout_s / 2)
         agent = environment_script.Agent(plan.command, plan.environment, self.directory)
         return environment_script.build_wrapper(self._project, agent, "chat", timeout_s)
 

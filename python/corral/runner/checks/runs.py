@@ -44,9 +44,7 @@ NICENESS: Final = 10  # at 19, a busy agent would leave a check too little to en
 REASON_MAX_CHARS: Final = 200
 FILLED_DISK: Final = "it was stopped because it was filling the disk"
 # Where the kernel schedules whole sessions, a process's niceness counts only within its own.
-# The trap lets a test stop its servers with `kill 0`.
-_RUN: Final = f"""echo {NICENESS} 2>/dev/null >/proc/self/autogroup
-exec "$(command -v bash || echo /bin/sh)" -c "trap : HUP INT TERM; $1" check"""
+_LOWER_SESSION: Final = f"echo {NICENESS} >/proc/self/autogroup"
 
 _log = logs.get("cowboy.runner")
 
@@ -228,7 +226,8 @@ class _Run:
         if script.problem:
             return CheckState.NOT_RUN, f"the environment script {script.problem}"
         crashpoint(STARTED)
-        status, _ = await shell.run(_RUN, self._project["check"])
+        await shell.test(_LOWER_SESSION)
+        status, _ = await shell.run_check(self._project["check"])
         if status:
             return CheckState.FAILED, f"exit status {status}"
         return CheckState.PASSED, ""

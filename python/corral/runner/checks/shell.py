@@ -11,6 +11,8 @@ from corral.runner.projects import environment_script
 from corral.runner.supervision.agent_process import AgentProcess
 
 COMMAND: Final = ("/bin/sh", "-s")
+# The trap lets a test stop its servers with `kill 0`.
+_CHECK: Final = 'exec "$(command -v bash || echo /bin/sh)" -c "trap : HUP INT TERM; $1" check'
 
 
 class Outcome(NamedTuple):
@@ -50,6 +52,10 @@ class Shell:
         self._tail = OutputTail()
         status, _ = await self._execute(script, arguments, ">&2")
         return Outcome(status, self.output)
+
+    async def run_check(self, command: str) -> Outcome:
+        """Run a project's check, with bash if there is one, and show its output."""
+        return await self.run(_CHECK, command)
 
     async def ask(self, script: str, *arguments: str) -> str:
         """Return a script's standard output, which must have no NUL, or nothing if it fails."""

@@ -57,12 +57,29 @@ async def find_causes(stage: Stage, output: str) -> list[Need]:
     return needs or _suggest_script(stage)
 
 
-async def _find_programs(stage: Stage, output: str) -> list[Need]:
+async def find_check_causes(stage: Stage, output: str) -> list[Need]:
+    """Like `find_causes`, and also name what the agent has and a check lacks."""
+    needs = await find_causes(stage, output)
+    for name in _list_missing_programs(output):
+        if await stage.shell.test('case $(command -v "$1") in "$HOME"/*) ;; *) false; esac', name):
+            text = f"Only the agent's home has {name}, and a check has another. Install it outside."
+            needs.append(Need(text, Remedy.TOOLS))
+    if "read-only file system" in output.lower():
+        text = "A check writes only its clone, its home and /tmp, and not sandbox_writable."
+        needs.append(Need(text))
+    return needs
+
+
+def _list_missing_programs(output: str) -> list[str]:
     names = []
     for pattern in _NO_PROGRAM:
         names += re.findall(pattern, output)
+    return list(dict.fromkeys(names))[:NAMES_MAX]
+
+
+async def _find_programs(stage: Stage, output: str) -> list[Need]:
     needs = []
-    for name in list(dict.fromkeys(names))[:NAMES_MAX]:
+    for name in _list_missing_programs(output):
         if not await stage.shell.test('command -v "$1" || test -e "$1"', name):
             needs += explain_missing(stage, name)
     if module := re.search(r"No module named '?([\w.]+)", output):

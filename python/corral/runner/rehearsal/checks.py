@@ -1,13 +1,14 @@
 """The list of a rehearsal's checks, and the loop that runs them."""
 
-import shlex
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NamedTuple
+from dataclasses import dataclass, field
+from typing import Final
 
+from corral.runner.checks.outcomes import CheckState
 from corral.runner.forge.setup.remotes import leads_to_forge
 from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.rehearsal import git_checks
-from corral.runner.rehearsal.causes import find_causes
+from corral.runner.rehearsal.causes import find_causes, find_check_causes
 from corral.runner.rehearsal.results import Need, Remedy, Result
 from corral.runner.rehearsal.stage import Setup, Stage, open_stage
 from corral.runner.replies.outcome import AgentError
@@ -21,9 +22,11 @@ _NEST: Final = """bwrap=$(command -v bwrap || echo /proc/1/exe)
 Check = Callable[[Stage], Awaitable[Result | None]]  # None if it does not apply
 
 
-class Report(NamedTuple):
-    results: list[Result]
-    refused: list[Host]
+@dataclass
+class Report:
+    results: list[Result] = field(default_factory=list)
+    refused: list[Host] = field(default_factory=list)
+    unsaved_check: str = ""  # the command, if it has passed and is not the project's check
 
 
 async def check_script(stage: Stage) -> Result | None:
@@ -53,10 +56,23 @@ async def check_nesting(stage: Stage) -> Result | None:
 
 
 async def check_command(stage: Stage) -> Result:
-    name = shlex.join(stage.setup.command)
-    status, output = await stage.shell.run('exec "$@"', *stage.setup.command)
-    if status:
-        return Result(f"{name} (exit status {status})", False, await find_causes(stage, output))
+    """Run it as a check. Where Corral could run none, run it as the agent would."""
+    name = stage.setup.check
+    commit = await stage.shell.ask("git rev-parse --quiet --verify HEAD")
+    if commit and stage.setup.sandbox.network and not stage.script.problem:
+        result, output = await stage.run_as_check(commit)
+        if result.state is CheckState.NOT_RUN:
+            needs = [Need(f"It has no result: {result.reason}.")]
+            return Result(name, False, needs + await find_check_causes(stage, output))
+        if result.state is CheckState.FAILED:
+            return Result(
+                f"{name} ({result.reason})", False, await find_check_causes(stage, output)
+            )
+    else:
+        status, output = await stage.run_in_clone()
+        if status:
+            return Result(f"{name} (exit status {status})", False, await find_causes(stage, output))
+    stage.has_command_passed = not stage.script.problem
     return Result(name, True)
 
 
@@ -78,7 +94,7 @@ CHECKS: Final[Sequence[Check]] = (
 
 async def run_checks(setup: Setup, show: Callable[[bytes], None]) -> Report:
     """Run all checks in a new clone, also after a failure. Raises `CorralError` and `OSError`."""
-    report = Report([], [])
+    report = Report()
     try:
         async with open_stage(setup, show) as stage:
             needs = [Need(stage.description)] if stage.description else []
@@ -89,6 +105,8 @@ async def run_checks(setup: Setup, show: Callable[[bytes], None]) -> Report:
                     hosts = [_explain_refusal(setup, host) for host in refused[:HOSTS_MAX]]
                     report.results.append(result._replace(needs=[*result.needs, *hosts]))
                     report.refused.extend(refused)
+            if stage.has_command_passed and setup.check != setup.saved_check:
+                report.unsaved_check = setup.check
     except AgentError as error:
         report.results.append(Result("clone", False, [Need(error.diagnosis.strip())]))
     except ConnectionError:

@@ -93,7 +93,7 @@ async def check_identity(stage: Stage) -> Result:
 async def check_commit(stage: Stage) -> Result:
     name = "commit with the hooks"
     script = Path(__file__).with_name("commit.sh").read_text(encoding="utf-8")
-    status, output = await stage.shell.run(script)
+    status, output = await stage.run_hooks(script)
     if status:
         return Result(name, False, await find_causes(stage, output))
     return Result(name, True)
@@ -192,7 +192,7 @@ async def check_push(stage: Stage) -> Result:
     status, output = await shell.run(_PUSH, "--no-verify", refspec)
     if status:
         return Result(name, False, [await _explain_server(stage, url, output)])
-    status, output = await shell.run(_PUSH, refspec)
+    status, output = await stage.run_hooks(_PUSH, refspec)
     if status:
         text = "The server accepts the agent, but the pre-push hook fails."
         if "lfs" in output.lower():

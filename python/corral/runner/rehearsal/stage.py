@@ -4,16 +4,23 @@ import asyncio
 import contextlib
 import os
 import secrets
+import shlex
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
 from corral.core.system import procfs
+from corral.runner.acp.tools import mcp
 from corral.runner.acp.workplace import Workplace
-from corral.runner.checks.shell import COMMAND, Shell
+from corral.runner.checks.outcomes import CheckResult, CheckState
+from corral.runner.checks.output import OutputTail
+from corral.runner.checks.repository import CheckRepository
+from corral.runner.checks.runs import CheckRunner
+from corral.runner.checks.shell import COMMAND, Outcome, Shell
 from corral.runner.homes.registry import Homes
-from corral.runner.network.hosts import Host
-from corral.runner.network.refusals import take_refusals
+from corral.runner.network.hosts import Host, parse_entries
+from corral.runner.network.refusals import append_refusal, take_refusals
 from corral.runner.projects import environment_script
 from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.clones.clone_requests import CloneRequest
@@ -27,6 +34,7 @@ from corral.runner.projects.repositories.repository import (
     read_repository,
 )
 from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.protocol.names import OWNER_HOME
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.sandbox import temporary
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
@@ -37,12 +45,17 @@ from corral.runner.supervision.agent_process import AgentProcess
 from corral.runner.supervision.launcher import Launched, Launcher
 from corral.runner.supervision.store import RecordStore
 
+_REPEATING: Final = (
+    b"sandbox: a hook may need what the command installs; running that in its clone\n"
+)
+
 
 @dataclass(frozen=True, kw_only=True)
 class Setup:
     """What to rehearse, and what the agent's runner is given.
 
     Nothing is written in `channels`. No sandbox may show `scratch`, whose path should be short.
+    Without a `command`, the project's saved check is rehearsed.
     """
 
     agent: str
@@ -54,8 +67,17 @@ class Setup:
     project: str
     command: Sequence[str]
 
+    @property
+    def saved_check(self) -> str:
+        return str(self.plan.projects[self.project]["check"])
 
-@dataclass(frozen=True)
+    @property
+    def check(self) -> str:
+        """The shell command to rehearse."""
+        return shlex.join(self.command) or self.saved_check
+
+
+@dataclass
 class Stage:
     """What the checks work with. `description` is what a chat is told of its clone."""
 
@@ -65,13 +87,49 @@ class Stage:
     script: environment_script.Outcome
     shell: Shell
     git: Git
+    check_runner: CheckRunner
+    has_command_passed: bool = False
+    may_prepare_hooks: bool = False  # the command has come to its end, but in a check's clone
 
     @property
     def original(self) -> str:
         return str(self.setup.plan.projects[self.setup.project]["path"])
 
     def take_refusals(self) -> list[Host]:
-        return take_refusals(self.workplace.channel.locate_record(records.REFUSED_HOSTS))
+        return take_refusals(self._locate_refusals())
+
+    async def run_in_clone(self) -> Outcome:
+        """Run the command as the agent would."""
+        self.may_prepare_hooks = False
+        return await self.shell.run_check(self.setup.check)
+
+    async def run_as_check(self, commit: str) -> tuple[CheckResult, str]:
+        """Return the result, and a longer end of the output than that has."""
+        setup = self.setup
+        output = OutputTail()
+        show = self.check_runner.show
+
+        def keep_and_show(data: bytes) -> None:
+            output.add(data)
+            show(data)
+
+        self.check_runner.show = keep_and_show
+        directory = self.workplace.directory / ".git"
+        repository = CheckRepository(self.git, setup.plan, setup.project, directory)
+        result = await self.check_runner.run(setup.project, OWNER_HOME, repository, commit)
+        self.may_prepare_hooks = result.state is not CheckState.NOT_RUN
+        for host in parse_entries(result.refused_hosts):
+            append_refusal(self._locate_refusals(), host)
+        return result, output.decode()
+
+    async def run_hooks(self, script: str, *arguments: str) -> Outcome:
+        """Run a script with git's hooks, which may need what the command installs in the clone."""
+        outcome = await self.shell.run(script, *arguments)
+        if outcome.status and self.may_prepare_hooks:
+            self.check_runner.show(_REPEATING)
+            await self.run_in_clone()
+            outcome = await self.shell.run(script, *arguments)
+        return outcome
 
     async def read_original(self) -> Repository:
         """Raises `CommandError` and `OSError`."""
@@ -85,6 +143,9 @@ class Stage:
         except CommandError:  # the description says so
             return []
         return [name for name in paths.get(IGNORED, ()) if not os.access(clone / name, os.F_OK)]
+
+    def _locate_refusals(self) -> Path:
+        return self.workplace.channel.locate_record(records.REFUSED_HOSTS)
 
 
 @contextlib.asynccontextmanager
@@ -108,9 +169,11 @@ async def open_stage(setup: Setup, show: Callable[[bytes], None]) -> AsyncIterat
         launched = _launch_shell(setup, workplace, launcher)
         process = AgentProcess(launched, launcher.store, lambda: None)
         try:
+            check_runner = _create_check_runner(setup, launcher, checkouts.git, clone)
+            check_runner.show = show
             shell = Shell(process, show)
             script = await shell.start(has_script=workplace.script is not None)
-            yield Stage(setup, workplace, description, script, shell, checkouts.git)
+            yield Stage(setup, workplace, description, script, shell, checkouts.git, check_runner)
         finally:
             process.kill()
             await process.close()
@@ -141,6 +204,13 @@ def _create_launcher(setup: Setup, folder: Path) -> Launcher:
     if sandbox.plan.homes:
         launcher.homes = Homes(setup.agent, sandbox.plan.homes, launcher, sandbox)
     return launcher
+
+
+def _create_check_runner(setup: Setup, launcher: Launcher, git: Git, beside: Path) -> CheckRunner:
+    project = {**setup.plan.projects[setup.project], "check": setup.check}
+    plan = replace(setup.plan, projects={**setup.plan.projects, setup.project: project})
+    clone = beside.with_name("1" + beside.name[1:])  # no chat's name starts with that
+    return CheckRunner(plan, launcher, git, clone, mcp.list_secret_files(plan))
 
 
 def _open_checkouts(setup: Setup, directory: Path, launcher: Launcher) -> Checkouts:

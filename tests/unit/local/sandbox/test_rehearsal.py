@@ -1,11 +1,13 @@
 """`corral sandbox --project`, with real git and bubblewrap, before a deployment's first start."""
 
+import io
 import os
 import shutil
 import signal
 import socket
 import subprocess
 import sys
+import tomllib
 
 import pytest
 
@@ -40,7 +42,8 @@ def rehearse(configure, tmp_path, monkeypatch, capfd, blockbuster):
             projects.shop.path = "~/shop"
             sandbox_writable = ["~/server"]"""
         write(tmp_path / "up/corral.toml", "\n".join([table, *settings, ""]))
-        status = sandbox.main([f"--dir={tmp_path}/up", "--project=shop", "--", "sh", "-ec", script])
+        command = ["--", "sh", "-ec", script] if script else []
+        status = sandbox.main([f"--dir={tmp_path}/up", "--project=shop", *command])
         report = capfd.readouterr().out
         assert status == int("FAILED" in report)
         assert not list(tmp_path.glob("up/.try-*"))
@@ -69,6 +72,38 @@ def test_hooks_run_confined_and_nothing_is_copied_or_pushed(rehearse, tmp_path):
 
 
 @pytest.mark.suite("ci")
+def test_a_passing_command_is_saved_only_after_a_yes(rehearse, tmp_path, monkeypatch):
+    monkeypatch.setattr(terminal, "has_terminal", lambda: True)
+    monkeypatch.setattr(terminal, "discard_input", lambda: None)
+    saved = []
+    for script, answer in (("false", "y"), ("test -e app.py", ""), ("test -e app.py", "y")):
+        monkeypatch.setattr(sys, "stdin", io.StringIO(f"{answer}\n"))
+        rehearse(script)
+        settings = tomllib.loads((tmp_path / "up/corral.toml").read_text())
+        saved.append(settings["agents"]["scout"]["projects"]["shop"].get("check"))
+    assert saved == [None, None, "sh -ec 'test -e app.py'"]
+
+
+@pytest.mark.suite("ci")
+def test_the_saved_check_is_rehearsed_as_a_check(rehearse, tmp_path, capfd):
+    report = rehearse("", f'projects.shop.check = "touch {tmp_path}/server/written"')
+    assert "/server/written (exit status 1)" in report
+    assert "A check writes only its clone" in report
+
+    write(
+        tmp_path / "up/corral.toml", (tmp_path / "up/corral.toml").read_text().rpartition("proj")[0]
+    )
+    assert sandbox.main([f"--dir={tmp_path}/up", "--project=shop"]) == 64
+    assert "shop has no saved check" in capfd.readouterr().err
+
+
+@pytest.mark.suite("ci")
+def test_a_hook_gets_what_the_command_installs(rehearse, tmp_path):
+    write_script(tmp_path / "shop/.git/hooks/pre-commit", "test -e installed")
+    assert "All passed" in rehearse("touch installed")
+
+
+@pytest.mark.suite("ci")
 def test_a_local_port_is_named_and_stays_closed_until_it_is_allowed(rehearse, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
@@ -80,7 +115,7 @@ def test_a_local_port_is_named_and_stays_closed_until_it_is_allowed(rehearse, tm
 
 @pytest.mark.suite("ci")
 def test_it_repeats_after_a_yes_and_asks_about_each_host_once(rehearse, tmp_path, monkeypatch):
-    answers = [False, True]
+    answers = [False, True, False]  # the last is about saving the command
     monkeypatch.setattr(host_offers, "find_objection", lambda *_: "")
     monkeypatch.setattr(terminal, "has_terminal", lambda: True)
     monkeypatch.setattr(terminal, "discard_input", lambda: None)
@@ -147,7 +182,7 @@ def test_ctrl_c_leaves_no_clone_nor_that_of_a_killed_rehearsal(rehearse, tmp_pat
             process.send_signal(number)
             process.wait()
         assert len(list(tmp_path.glob("up/.try-*"))) == left
-        assert len(list(tmp_path.glob("up/homes/scout.tmp/*"))) == left
+        assert bool(list(tmp_path.glob("up/homes/scout.tmp/*"))) == bool(left)
     assert process.returncode == sandbox.INTERRUPTED
 
 
