@@ -182,7 +182,7 @@ class IssueCommand:
         return None
 
     async def _wait_for_project(self, row: Row, key: str) -> Row:
-        """Return the chat's conversation, once an earlier `!project` or `!model` has run."""
+        """Return the chat's conversation, once the earlier commands that its tasks depend on have run."""
         while True:
             conversation: Row = await self.queries.ledger.fetchrow(
                 SQL["conversation"], key, row["ghost"], row["created_at"]

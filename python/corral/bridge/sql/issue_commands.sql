@@ -29,12 +29,12 @@ SELECT 'wait-' || notice_id, 'delayed', room_id, ghost, sender, reply_to, thread
 ON CONFLICT DO NOTHING;
 
 -- name: conversation
--- The chat $1 with agent $2, and whether a command from before $3 may still change its project or model.
+-- The chat $1 with agent $2, and whether a command from before $3 may still change its project, model or mode.
 SELECT (SELECT context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2) AS context_id,
        (SELECT context_id FROM bridge_lineages WHERE context_key = $1 AND ghost = $2) AS lineage,
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND ghost = $2 AND coalesce(context_key, room_id) = $1
-                  AND created_at <= $3 AND commands && ARRAY['project', 'model']
+                  AND created_at <= $3 AND commands && ARRAY['project', 'model', 'mode']
                   AND (kind = 'command' OR state IN ('pending', 'a2a_prepared'))) AS changes_project;
 
 -- name: choice

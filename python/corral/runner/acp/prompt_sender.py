@@ -23,7 +23,6 @@ from corral.runner.acp.replies import Replies
 from corral.runner.acp.session import unfinished_tasks
 from corral.runner.acp.session.command_handlers import run_calls
 from corral.runner.acp.session.live_session import Session
-from corral.runner.acp.session.mode_locks import lift_after_reset
 from corral.runner.acp.shared_commands import CommandGuard
 from corral.runner.acp.spending import Spending
 from corral.runner.acp.workplace import Workplace
@@ -131,7 +130,10 @@ class PromptSender:
             self.workplace.add_note(note)
         if self.recorder.record.are_timers_off:
             self.connection.has_timers = False
-        lift_after_reset(self.workplace.channel, request)
+        chat = request.origin
+        is_direct_chat = bool(chat.place) and not (chat.group or chat.issue)  # a task keeps locks
+        if is_direct_chat and self.workplace.channel.session_id() is None:
+            self.session.settings.locks.lift()  # there, `!new` was the sender's own
         self.session.settings.restore_usage()
         await self.spending.charge_turn()
         await self.connect(request)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from corral.core.wire import issue_pulls, issue_terms, issues, pulls, work
 from corral.runner.acp.session import task_terms
-from corral.runner.acp.session.mode_locks import lift_after_reset
 from corral.runner.acp.source import AcpSource
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
@@ -57,12 +56,11 @@ def start_query(
 
 
 def _prepare_hand_over(source: AcpSource, request: PrepareRequest) -> str:
-    """Update the records that a chat's tasks share with it, and return the chat's project."""
+    """Store a group's home for its tasks, and return the chat's project."""
     channel = source.find_channel(request.session)
     location = source.projects.locate(channel, request)
     first = source.find_channel(location.first_session or request.session)
     source.issues.share_home(first, channel.find_place(request.origin.place))
-    lift_after_reset(channel, request)
     return location.project
 
 

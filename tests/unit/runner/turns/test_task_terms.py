@@ -16,13 +16,13 @@ __all__ = ["backlog", "mock"]
 CLAUDE = {"environment": {"AUTO_MODE": "replaces"}, "mode": "auto", "modes": ["plan"]}
 
 
-async def write(backlog, text, session="chat of ada", **fields):
-    return await backlog.runner.say(text, **message("ada", session=session), **fields)
+async def write(backlog, text, **fields):
+    return await backlog.runner.say(text, **message("ada", session="chat of ada"), **fields)
 
 
-async def read_terms(backlog, repository, **fields):
+async def read_terms(backlog, repository):
     query = TermsQuery(repository, "").encode()
-    return issue_terms.decode_terms(await write(backlog, query, approval=STEER_ID, **fields))
+    return issue_terms.decode_terms(await write(backlog, query, approval=STEER_ID))
 
 
 @pytest.mark.suite("ci")
@@ -61,9 +61,6 @@ async def test_a_stricter_mode_reaches_tasks_and_says_so(backlog):
     assert "plan\n\n(Model" in earlier
     assert "plan\n\n(Model" in later
     assert REACHES_TASKS not in await write(backlog, "!mode auto")
-
-    await write(backlog, "!mode plan")
-    assert (await read_terms(backlog, "", session="after a reset")).mode == "auto"
 
 
 @pytest.mark.suite("ci")

@@ -1,9 +1,7 @@
 """Remember who has made a chat's mode stricter. Only they, or a room admin, may undo that."""
 
-import operator
 from collections.abc import Callable
 
-from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
@@ -71,14 +69,3 @@ class ModeLocks:
             locks = self._place.read_record(records.LOCKS)
             kept = {owner: mode for owner, mode in locks.items() if owner not in owners}
             self._place.write_record(records.LOCKS, kept, flush=True)
-
-
-def lift_after_reset(channel: Channel, request: PrepareRequest) -> None:
-    """Lift the sender's lock in a direct chat without a session: there, `!new` was their own.
-
-    An issue task has no session at first either, but it must keep to its chat's locks.
-    """
-    chat = request.origin
-    if chat.place and not (chat.group or chat.issue) and channel.session_id() is None:
-        sender = (request.sender or b"").decode(errors="replace")
-        ModeLocks(channel.find_place(chat.place), operator.eq, sender, admin=chat.admin).lift()
