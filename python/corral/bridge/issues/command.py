@@ -182,7 +182,7 @@ class IssueCommand:
         return None
 
     async def _wait_for_project(self, row: Row, key: str) -> Row:
-        """Return the chat's conversation, once the earlier commands that its tasks depend on have run."""
+        """Return the chat's conversation, once earlier choices for its tasks have taken effect."""
         while True:
             conversation: Row = await self.queries.ledger.fetchrow(
                 SQL["conversation"], key, row["ghost"], row["created_at"]

@@ -65,7 +65,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """A model that has been chosen in a chat. Both fields are empty for the agent's default."""
+    """A chat's model. The agent's default has no `value`, and may have no `name`."""
 
     value: Text = ""  # as the agent's selector takes it
     name: Text = ""

@@ -34,6 +34,7 @@ from corral.runner.acp.questions.approvals import Permission
 from corral.runner.acp.questions.forms import Form
 from corral.runner.acp.questions.open_questions import Question
 from corral.runner.acp.session.selectors import MODEL
+from corral.runner.acp.session.task_terms import name_model
 from corral.runner.acp.source import AcpSource
 from corral.runner.projects.clones.clone_requests import NoRoomError
 from corral.runner.protocol.messages import (
@@ -627,9 +628,9 @@ class AcpRun(BaseRun):
 
     def _name_task_model(self, conversation: Conversation) -> str:
         """Return nothing unless this is an issue task's turn, and its agent names its model."""
-        selector = conversation.session.settings.selectors[MODEL]
-        has_run = self._request.origin.issue and not self._is_from_corral
-        return selector.current_name if has_run and selector.current else ""
+        if self._request.origin.issue is None or self._is_from_corral:
+            return ""
+        return name_model(conversation.session.settings.selectors[MODEL])
 
     def _has_returned_nothing(self, conversation: Conversation) -> bool:
         """Whether the model owed a reply, and has neither written nor done anything."""

@@ -29,6 +29,8 @@ async def read_terms(backlog, repository):
 async def test_a_task_runs_on_the_model_of_its_hand_over(backlog):
     await backlog.restart(**CLAUDE)
     assert (await backlog.ask(1)).model == Model()
+    await write(backlog, "Hello.")
+    assert (await backlog.ask(1)).model == Model("", "large")
     await write(backlog, "!model small")
     assert (await backlog.ask(1)).model == Model("small", "small")
     assert await read_terms(backlog, "other") == Terms(model=Model("small", "small"), mode="auto")
@@ -55,7 +57,8 @@ async def test_a_stricter_mode_reaches_tasks_and_says_so(backlog):
     await backlog.restart(**CLAUDE)
     await backlog.send(1, "show mode")
     assert REACHES_TASKS in await write(backlog, "!mode plan")
-    assert await read_terms(backlog, backlog.repository) == Terms(mode="plan", project="shop")
+    terms = await read_terms(backlog, backlog.repository)
+    assert (terms.mode, terms.project) == ("plan", "shop")
     earlier, _ = await backlog.send(1, "show mode", starts=False, task="reply")
     later, _ = await backlog.send(2, "show mode")
     assert "plan\n\n(Model" in earlier

@@ -179,7 +179,7 @@ async def _insert_task(connection: Connection, request: IssueRequest) -> None:
         stopped is not None,
         request.handed_over_s,
     )
-    if request.model.value:
+    if request.model != DEFAULT_MODEL:
         model = (request.model.value, request.model.name)
         await connection.execute(SQL["set_model"], request.task_id, *model)
 

@@ -14,7 +14,7 @@ CREATE TABLE bridge_issues (
     by_label     boolean     NOT NULL,
     instructions text,  -- content: cleared when it ends, or a day later if it can be retried
 
-    -- Its model. Both are empty for the agent's default.
+    -- Its model. The agent's default has no `model`, and may have no name until it has run.
     model        text        NOT NULL DEFAULT '',  -- its chat's at the hand-over, as the agent's selector takes it
     model_name   text        NOT NULL DEFAULT '',  -- for people; each result replaces it with the one that ran
 

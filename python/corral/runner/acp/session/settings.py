@@ -120,7 +120,17 @@ class SessionSettings:
             mode = self._base_mode = self._find_mode_within_limit()
         if mode is not None:
             await self._enter_mode(mode)
+        if self._may_have_tasks and MODEL not in self._choices:
+            self._record_default_model()
         return await self._restore_choices()
+
+    def _record_default_model(self) -> None:
+        """Keep its name for the reply to `!issue`, which starts no agent."""
+        key = task_terms.name_key("")
+        name = task_terms.name_model(self.selectors[MODEL])
+        if name != self._choices.get(key, ""):
+            self._choices[key] = name
+            self._channel.write_record(records.CHOICES, self._choices, flush=True)
 
     def _is_within_limit(self, mode: str) -> bool:
         limit = self._mode_limit
@@ -304,7 +314,7 @@ class SessionSettings:
     def _record_choice(self, category: str, value: str) -> None:
         self._choices |= {category: value, "initial_mode": self._initial_mode}
         if category == MODEL:
-            self._choices[task_terms.name_key(value)] = self.selectors[MODEL].current_name
+            self._choices[task_terms.name_key(value)] = task_terms.name_model(self.selectors[MODEL])
         self._channel.write_record(records.CHOICES, self._choices, flush=True)
 
     def is_permitted(self, category: str, value: str) -> bool:

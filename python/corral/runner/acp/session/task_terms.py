@@ -5,7 +5,7 @@ from typing import Final
 
 from corral.core.wire.issue_terms import Terms, TermsQuery
 from corral.core.wire.issues import Model
-from corral.runner.acp.session.selectors import MODEL
+from corral.runner.acp.session.selectors import MODEL, Selector
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
@@ -21,12 +21,21 @@ ORDINARY_MODE: Final = "default"  # stands for an agent's own default, in which 
 
 
 def name_key(model: str) -> str:
-    """Return the key under which the `choices` record has this model's name."""
+    """Return the key under which the `choices` record has a model's name. "" is the default."""
     return f"name of {model}"
 
 
+def name_model(selector: Selector) -> str:
+    """Return the current model's name. Claude's entry `default` has that as its description."""
+    if selector.current == "default":
+        for choice in selector.choices:
+            if choice.value == selector.current and choice.description:
+                return choice.description.partition(" · ")[0]
+    return selector.current_name if selector.current else ""
+
+
 def read_model(channel: Channel) -> Model:
-    """Return the model that has been chosen in a conversation."""
+    """Return a conversation's model. The default has a name once an agent has run there."""
     choices = channel.read_record(records.CHOICES)
     value = choices.get(MODEL, "")
     return Model(value, choices.get(name_key(value), value))
