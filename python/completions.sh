@@ -5,7 +5,7 @@ completions() {
     local words="$commands --help --version" after
     # One list of words a command; both shells choose by the same case.
     after="test) candidates='$stages --full --exhaustive --quick --ci -k' ;;
-        bench) candidates='inbound tamq bridge end-to-end start idle writes memory acp isolation follow replication console --quick --check --json' ;;
+        bench) candidates='inbound tamq bridge end-to-end start idle writes memory acp isolation follow checks replication console --quick --check --json' ;;
         chaos) candidates='inbound tamq bridge night --seeds --seed' ;;
         completions) candidates='bash zsh' ;;
         docs) candidates='--dir --serve' ;;

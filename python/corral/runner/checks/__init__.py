@@ -18,4 +18,10 @@ One run, which a rehearsal shares:
     shell         starts the environment script and the command in the sandbox
     output        keeps and redacts the end of their output
     outcomes      what a run finds: passed, failed, or not run
+
+The order in which a home's pull requests merge:
+
+    order_watch   keeps one base's order current. Start here
+    order_rules   chooses the order, and bisects a failure
+    order_trials  does the merges and runs that the rules ask for
 """

@@ -15,6 +15,7 @@ from corral.core.wire.costs import TaskCost
 from corral.core.wire.pulls import Entry
 from corral.runner.follow import event_rules, overview, texts, tracker, turns
 from corral.runner.follow.labels.poller import LabelPoller
+from corral.runner.follow.merge_orders import MergeOrders
 from corral.runner.follow.poller import Poller, PollerContext
 from corral.runner.follow.record_store import RecordStore
 from corral.runner.follow.records import PullRecord
@@ -105,6 +106,7 @@ class Follower:
         )
         self._pollers = {name: Poller(name, context) for name in names}
         self._checking = self._open_checking(spool)
+        self.merge_orders = self._open_merge_orders(channels / f"merge-orders-{agent}" / source)
         labels = channels / f"labels-{agent}" / source
         self._label_poller = LabelPoller(labels, context, spool)
         self._writer_checks = WriterChecks(plan, git)
@@ -119,6 +121,16 @@ class Follower:
 
         pollers = {name: self._pollers[name] for name in self._check_folders}
         return Checking(pollers, self._store, self._checker, self._checks_directory, spool)
+
+    def _open_merge_orders(self, directory: Path) -> MergeOrders | None:
+        if self._checker is None:
+            return None
+        orders = MergeOrders(directory, self._list_polled, self._checker)
+        self._store.listeners.append(lambda _project: orders.note_change())
+        return orders
+
+    def _list_polled(self) -> list[PullRecord]:
+        return [record for poller in self._pollers.values() for record in poller.list_records()]
 
     def start(self) -> None:
         """Catch up with what happened before this runner started, and begin to poll.
@@ -142,14 +154,15 @@ class Follower:
         if self._checker:
             removing = self._keep_removing_checks(self._checker)
             self._tasks.append(report_errors(asyncio.create_task(removing)))
+        if self.merge_orders:
+            self._tasks.append(report_errors(asyncio.create_task(self.merge_orders.keep_current())))
         self._tasks += self._label_poller.start()
         self._tasks += self._writer_checks.start()
 
     async def _keep_records_current(self) -> None:
         """Renew the records that are polled and expire the others, until cancelled."""
         while True:
-            pollers = self._pollers.values()
-            polled = {record.key for poller in pollers for record in poller.list_records()}
+            polled = {record.key for record in self._list_polled()}
             for record in list(self._store.records.values()):
                 with contextlib.suppress(OSError):  # the next round tries again
                     if record.key in polled:
@@ -372,6 +385,7 @@ class Follower:
         those that were pushed from its room, so that it keeps them through a room upgrade.
         """
         self._read_busy_journals()
+        places = self.merge_orders.find_places() if self.merge_orders else {}
         entries = []
         for poller in self._pollers.values():
             for record in poller.list_records():
@@ -386,7 +400,7 @@ class Follower:
                     entry = overview.describe_record(
                         record, wall_ms(), is_in_use=is_in_use, staleness=staleness
                     )
-                    entries.append(entry)
+                    entries.append(replace(entry, place=places.get(record.key)))
         return sorted(entries, key=lambda entry: (not entry.needs_person, -entry.number))
 
     # ------------------------------------------------------------ records
