@@ -143,6 +143,8 @@ def test_a_backup_leaves_out_only_the_package_caches_of_homes(house, monkeypatch
         "homes/scout/.npm/_cacache/index",
         "homes/scout.people/earlier/go/pkg/mod/module",
         f"{person}/home/.cache/uv/wheel",
+        f"{person}/check/anything",
+        "clones/ci-abcde/.env",
     }
     kept = {
         "homes/scout/.cargo/credentials.toml",

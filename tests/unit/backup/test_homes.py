@@ -22,6 +22,8 @@ LEFT_OUT = (
     "isolated/scout/.cache/pip/wheel",
     "isolated/.try-1/clone",
     "isolated/scout.tmp/1/tmp/file",
+    "channels/clones/ci-abcde/.env",
+    f"{PERSON}/check/anything",
     f"{PERSON}/home/.cache/uv/wheel",
     f"{PERSON}/home/.local/share/nix/root/nix/store/hello",
 )

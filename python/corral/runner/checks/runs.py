@@ -163,12 +163,12 @@ class _Run:
         return state, reason
 
     def list_processes(self) -> list[Process]:
-        return self._process.list_processes() if self._process else []
+        return [one for writer in self._list_writers() for one in writer.list_processes()]
 
     def stop(self, reason: str) -> None:
-        if self._process is not None:
+        for writer in self._list_writers():
             self._has_filled_disk = True
-            self._process.kill_all()
+            writer.kill_all()
 
     async def close(self) -> None:
         if process := self._process:
@@ -181,6 +181,10 @@ class _Run:
         await remove_tree_gradually(self._clone)
         if self._has_filled_disk and self._home:  # no agent could delete what is there
             await remove_tree_gradually(self._home)
+
+    def _list_writers(self) -> list[AgentProcess]:
+        """Before the sandbox starts, the checkout can fill a disk too."""
+        return [self._process] if self._process else self._runner.git.list_writers(self._clone)
 
     async def _create_clone(self, repository: CheckRepository, commit: str) -> None:
         git = self._runner.git

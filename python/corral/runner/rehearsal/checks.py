@@ -55,11 +55,17 @@ async def check_nesting(stage: Stage) -> Result | None:
     return Result(name, True)
 
 
+async def find_commit_to_check(stage: Stage) -> str:
+    """Return the clone's commit, or nothing if Corral could run no check."""
+    if stage.setup.sandbox.network is None or stage.script.problem:
+        return ""
+    return await stage.shell.ask("git rev-parse --quiet --verify HEAD")
+
+
 async def check_command(stage: Stage) -> Result:
     """Run it as a check. Where Corral could run none, run it as the agent would."""
     name = stage.setup.check
-    commit = await stage.shell.ask("git rev-parse --quiet --verify HEAD")
-    if commit and stage.setup.sandbox.network and not stage.script.problem:
+    if commit := await find_commit_to_check(stage):
         result, output = await stage.run_as_check(commit)
         if result.state is CheckState.NOT_RUN:
             needs = [Need(f"It has no result: {result.reason}.")]

@@ -235,6 +235,12 @@ def test_a_remote_without_a_token_opens_its_host_only_elsewhere(configure, shop,
     assert "plain has no token, so its remotes open github.com:22, except in projects" in told
 
 
+def test_the_flag_sets_a_check_with_its_own_equals_signs(configure, shop):
+    flags = f"{FLAGS} --project-check=shop=CI=1&&./test {AGENT}"
+    agent = configure(flags).description.agents["scout"]
+    assert agent.runner["projects"]["shop"]["check"] == "CI=1&&./test"
+
+
 def test_the_stored_plan_has_no_key_that_a_rollback_refuses(configure, shop):
     run_script("git remote add upstream git@github.com:big/shop", shop)
     agent = configure(f"{FLAGS} --project=plain=~/shop {AGENT}").description.agents["scout"]
@@ -276,7 +282,7 @@ def test_the_rehearsal_offers_a_token_and_names_its_faults(rehearse, tmp_path):
         assert "--project-token shop=FORGE_TOKEN" in rehearse(":")
         write(tmp_path / "secrets", f"SHOP_TOKEN={TOKEN}")
         settings = [*name_forge("github", forge.url), 'env_files = ["~/secrets"]']
-        report = rehearse('git fetch; test -z "$SHOP_TOKEN"', *settings)
+        report = rehearse('git fetch; test -z "$SHOP_TOKEN"', *settings, as_agent=True)
         assert "All passed" in report
         assert f"Anything else on {parse_url(forge.url)} needs an allowed host, or a yes" in report
         forge.may_read_issues = False
@@ -288,7 +294,7 @@ def test_the_rehearsal_offers_a_token_and_names_its_faults(rehearse, tmp_path):
         assert "Nothing failed" in report
         forge.is_expired = True
         script = "echo '*.bin filter=lfs' >.gitattributes; git add .; git commit -qm LFS"
-        report = rehearse(script, *settings)
+        report = rehearse(script, *settings, as_agent=True)
     assert "FAILED  the token in SHOP_TOKEN" in report
     assert "expired" in report
     assert "FAILED  Git LFS" in report
@@ -330,7 +336,7 @@ def test_a_clone_with_an_ssh_remote_pushes_to_gitea(rehearse, tmp_path, monkeypa
         script = """test -e README.md; git fetch
             head -c 3000000 /dev/urandom >large; git add large; git commit -qm Add
             git push origin HEAD:main 2>&1 | grep 'may push only'; git push"""
-        assert "All passed" in rehearse(script, *name_forge("gitea", gitea.url))
+        assert "All passed" in rehearse(script, *name_forge("gitea", gitea.url), as_agent=True)
         refs = gitea.call("GET", f"/repos/{repository}/git/refs")
         assert [ref["ref"].split("/")[2] for ref in refs] == ["corral", "main"]
         assert refs[0]["object"] != refs[1]["object"]
@@ -354,7 +360,7 @@ def test_large_files_come_from_gitea_through_the_proxy(rehearse, tmp_path, monke
             echo new >b.bin; git add b.bin; git commit -qm Large
             git push 2>&1 | grep 'cannot upload'"""
         readable = f'sandbox_readable = ["{shutil.which("git-lfs")}"]'
-        report = rehearse(script, *name_forge("gitea", gitea.url), readable)
+        report = rehearse(script, *name_forge("gitea", gitea.url), readable, as_agent=True)
     assert "warning Git LFS\n        With a project's token, the agent can download" in report
     assert "Nothing failed" in report
 

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import tomllib
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,6 +16,7 @@ from corral.local import terminal
 from corral.local.sandbox import host_offers
 from corral.local.sandbox import main as sandbox
 from corral.local.stack.topology import IMPORT_ROOT
+from corral.runner.rehearsal import checks
 from tests.harness import conda
 from tests.harness.agents.lab import write, write_script
 from tests.unit.local.config.test_sandbox import configure as configure  # noqa: PLC0414
@@ -34,7 +36,8 @@ def rehearse(configure, tmp_path, monkeypatch, capfd, blockbuster):
     write_script(tmp_path / "bin/sync", "")  # the real one waits for every other test
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:{os.environ['PATH']}")
 
-    def rehearse(script, *settings, program="cat"):
+    def rehearse(script, *settings, program="cat", as_agent=False):
+        """`as_agent` gives the script the agent's clone and its way to the forge."""
         table = f"""[agents.scout]
             kind = "acp"
             command = ["{program}"]
@@ -43,7 +46,10 @@ def rehearse(configure, tmp_path, monkeypatch, capfd, blockbuster):
             sandbox_writable = ["~/server"]"""
         write(tmp_path / "up/corral.toml", "\n".join([table, *settings, ""]))
         command = ["--", "sh", "-ec", script] if script else []
-        status = sandbox.main([f"--dir={tmp_path}/up", "--project=shop", *command])
+        with monkeypatch.context() as patch:
+            if as_agent:
+                patch.setattr(checks, "find_commit_to_check", AsyncMock(return_value=""))
+            status = sandbox.main([f"--dir={tmp_path}/up", "--project=shop", *command])
         report = capfd.readouterr().out
         assert status == int("FAILED" in report)
         assert not list(tmp_path.glob("up/.try-*"))

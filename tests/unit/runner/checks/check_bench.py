@@ -49,13 +49,12 @@ class CheckBench:
     def widen(self, **settings):
         self.sandbox = replace(self.sandbox, **settings)
 
-    def start_runner(self, check, **settings):
+    def build_plan(self, check, **settings):
         project = Project(path=str(self.original), check=check).model_dump() | settings
-        sandbox = Sandbox(self.sandbox)
-        plan = AcpPlan(
+        return AcpPlan(
             command=("cat",),
-            environment=self.variables | sandbox.variables,
-            turn_timeout_s=600,
+            environment=self.variables | Sandbox(self.sandbox).variables,
+            turn_timeout_s=3600,
             output=OutputRules(envelope=False, reply_max_bytes=1024),
             permissions="ask",
             approval_timeout_s=600,
@@ -66,6 +65,10 @@ class CheckBench:
             progress=False,
             projects={"shop": project},
         )
+
+    def start_runner(self, check, **settings):
+        plan = self.build_plan(check, **settings)
+        sandbox = Sandbox(self.sandbox)
         store = RecordStore(self.state / "runs")
         store.open()
         launcher = Launcher(store, "boot", None, sandbox=sandbox)

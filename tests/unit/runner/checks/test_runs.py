@@ -3,15 +3,21 @@
 import asyncio
 import fcntl
 import os
+import shutil
 import socket
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
+from corral.local.servers.wait import until_true
 from corral.runner.checks.outcomes import OUTPUT_MAX_BYTES, CheckState
 from corral.runner.checks.output import KEPT_BYTES, OutputTail
+from corral.runner.checks.runs import FILLED_DISK
 from corral.runner.replies.redaction import Secrets
-from tests.harness.agents.lab import write
+from corral.runner.supervision import processes
+from tests.harness import conda
+from tests.harness.agents.lab import write, write_script
 from tests.unit.runner.checks.check_bench import CheckBench
 from tests.unit.runner.checks.forge_repository import run_git
 
@@ -148,6 +154,39 @@ async def test_a_daemon_and_a_gigabyte_of_output_leave_a_short_result(bench):
     assert result.output.endswith("\ndone")
     assert len(result.output.encode()) <= OUTPUT_MAX_BYTES
     assert_nothing_is_left(bench)
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("is_checkout", [True, False])
+async def test_a_check_that_the_disks_watch_stops_is_not_run(bench, tmp_path, is_checkout):
+    if is_checkout:
+        write_script(tmp_path / "bin/git", "exec sleep 9999")
+        bench.variables["PATH"] = f"{tmp_path}/bin:{bench.variables['PATH']}"
+        bench.widen(readable=(tmp_path / "bin",))
+    runner = bench.start_runner("touch ~/large; sleep 9999")
+    task = asyncio.create_task(bench.run(runner))
+
+    def is_writing():
+        running = [one for work in runner.list_work() for one in work.list_processes()]
+        return any("9999" in processes.read_arguments(one.pid) for one in running)
+
+    await until_true(is_writing, 60, "the writer")
+    runner.list_work()[0].stop("")
+    result = await task
+    assert (result.state, result.reason) == (CheckState.NOT_RUN, FILLED_DISK)
+    assert not (bench.homes.folder / "owner/check").exists()
+
+
+@pytest.mark.suite("full")
+async def test_a_check_gets_the_large_files_that_the_original_has(bench, monkeypatch):
+    conda.add_git_lfs(monkeypatch)
+    bench.variables["PATH"] = os.environ["PATH"]
+    bench.widen(readable=(Path(shutil.which("git-lfs")),))
+    run_git(bench.original, "lfs", "install", "--local")
+    attributes = "*.bin filter=lfs diff=lfs merge=lfs -text\n"
+    commit = bench.commit({".gitattributes": attributes, "model.bin": "weights"})
+    result = await bench.check("git status --short; cat model.bin", commit)
+    assert (result.state, result.output) == (CheckState.PASSED, "weights")
 
 
 @pytest.mark.suite("ci")

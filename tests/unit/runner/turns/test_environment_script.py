@@ -6,10 +6,15 @@ import sys
 
 import pytest
 
+from corral.runner.acp.workplace import Workplace
 from corral.runner.projects import environment_script
+from corral.runner.projects.projects import Location
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.runner.storage import records
+from corral.runner.storage.directories import Channel
 from tests.contract.agents import create_repository
 from tests.harness.agents.lab import write, write_script
+from tests.unit.runner.checks.check_bench import CheckBench
 from tests.unit.runner.turns import test_handoff as handoff
 
 pytestmark = pytest.mark.suite("ci")
@@ -74,6 +79,17 @@ async def test_person_model_and_doctor_hear_of_a_failure_until_it_is_fixed(runne
     script.write_text("export COLOUR=teal")
     assert (await runner.say("sh echo $COLOUR")).endswith("teal")
     assert runner.list_script_warnings() == []
+
+
+@pytest.mark.parametrize(
+    ("record", "limit"), [(None, "120.0"), (records.ISSUE, "900"), (records.FOLLOW_UP, "900")]
+)
+def test_a_task_gives_it_as_long_as_a_check(tmp_path, record, limit):
+    plan = CheckBench(tmp_path).build_plan("", environment_script="env.sh", check_timeout_s=900)
+    channel = Channel(tmp_path, "chat")
+    if record:
+        channel.locate_record(record).touch()
+    assert limit in Workplace(plan, channel, Location("shop", tmp_path)).build_wrapper(plan)
 
 
 async def test_the_agent_starts_after_a_timeout(runner, monkeypatch):

@@ -49,6 +49,7 @@ class Git:
         self.is_sandboxed = launcher.sandbox is not None
         self.clones_directory = plan.clones_directory
         self.homes = launcher.homes
+        self._grants: dict[AgentProcess, Grant] = {}  # of the running programs
         self._source_plan = plan
         self._plan: AcpPlan
         self._launcher: Launcher
@@ -82,6 +83,10 @@ class Git:
         sandbox = self._launcher.sandbox
         # `adapt_for_outside` drops each variable that names such a path.
         return sandbox is not None and "file" not in sandbox.adapt_for_outside({"file": path})
+
+    def list_writers(self, folder: Path) -> list[AgentProcess]:
+        """Return the running programs whose sandbox was given this folder to write."""
+        return [process for process, grant in self._grants.items() if folder in grant.writable]
 
     def list_hidden(self, folder: Path) -> list[Path]:
         sandbox = self._launcher.sandbox
@@ -131,6 +136,7 @@ class Git:
         launched = self._launcher.launch(record, command, environment, Path("/"), grant)
         process = AgentProcess(launched, self._launcher.store, lambda: None)
         self.leaders.add(process.pid)
+        self._grants[process] = grant
         try:
             writer, reader = await process.start()
             writer.write(stdin)
@@ -146,6 +152,7 @@ class Git:
                 process.kill()
             raise
         finally:
+            del self._grants[process]
             closing = asyncio.create_task(process.close())
             closing.add_done_callback(lambda _: self.leaders.discard(process.pid))
             end = await asyncio.shield(closing)
