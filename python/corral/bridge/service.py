@@ -59,7 +59,7 @@ from corral.bridge.ledger.transactions import conversations
 from corral.bridge.ledger.transactions.admission import LedgerAdmission
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.matrix.activity import Activity
-from corral.bridge.matrix.addresses import resolve_room
+from corral.bridge.matrix.addresses import find_latest_chat, resolve_room
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
@@ -403,7 +403,7 @@ class Bridge:
         refusal = self._access.access_refusal
         owners = LabelOwners(
             defaults={agent: settings.find_only_person(agent) for agent in settings.agents},
-            resolve_room=functools.partial(resolve_room, rooms, directory),
+            resolve_room=functools.partial(find_latest_chat, rooms, directory),
             refusal=refusal,
             plain_direct_chats=settings.plain_direct_chats,
             terms=TermsReader(Queries(ledger, agents, AgentCards(agents)), directory),

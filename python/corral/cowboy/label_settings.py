@@ -6,11 +6,14 @@ from typing import Annotated
 from pydantic import AfterValidator, Field
 
 from corral.core.flag import Flag
+from corral.core.issue_labels import fold_label
+from corral.core.text import has_control
 
 
 def _check_label(label: str) -> str:
     """A forge reads a comma as a list of labels, and a notice shows the label as code."""
-    if label != label.strip() or not label.isprintable() or re.search("[,`]", label):
+    is_invisible = bool(label) and not fold_label(label)
+    if is_invisible or has_control(label) or re.search("[,`]", label):
         raise ValueError("must be one label, without commas or backticks")
     return label
 

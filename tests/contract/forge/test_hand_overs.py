@@ -42,7 +42,7 @@ class Task:
         self.server = server
         self.channel = Channel(folder, "task")
         self.route = None
-        self._tasks = IssueTasks("scout", None, folder, None)
+        self._tasks = IssueTasks("scout", None, folder, None, None)
         base = {name: getattr(server, name) for name in ("kind", "url", "repository", "token")}
         self._base = base | {"variable": "SHOP_TOKEN", "base": "", "secrets": []}
         server.has_real_times = True

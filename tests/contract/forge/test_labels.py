@@ -14,7 +14,9 @@ from corral.runner.follow import poll_failures
 from corral.runner.follow.labels import poll_main, poller
 from corral.runner.follow.labels.rules import LabelRequest
 from corral.runner.follow.request_budget import RequestBudgets
-from tests.contract.forge.test_forge_facts import GITHUB, GITLAB, gitea, on, on_all, server
+from corral.runner.forge.child_messages import IdentityQuery
+from corral.runner.projects.clones import identity_main
+from tests.contract.forge.test_forge_facts import GITHUB, GITLAB, ask, gitea, on, on_all, server
 from tests.harness.forge.mocks import Response
 
 __all__ = ["gitea", "server"]
@@ -33,6 +35,7 @@ class Watch:
         self.folder = folder
         self.label = "corral"
         self.ids = []
+        self.sightings = []
         self.texts = []
         self._events = []
         route = {name: getattr(server, name) for name in ("kind", "url", "repository", "token")}
@@ -58,12 +61,13 @@ class Watch:
         return codec.encode(await poll_main.run_poll(request))
 
     def new_id(self):
-        return "turn"
+        return f"turn-{len(self.ids)}"
 
     def add(self, late):
         event = run_facts.read(late.result.facts).label_event
         self._events.append((event.kind, event.number))
         self.ids.append(event.id)
+        self.sightings.append(event.sighting)
         self.handed_over_s = event.handed_over_s
         self.texts.append(late.result.reply.decode())
         return True
@@ -109,6 +113,41 @@ def test_a_writers_label_on_a_writers_issue_is_one_event(server, tmp_path):
     assert watch.poll() == [("added", ours)]
     assert watch.ids[-1] == watch.ids[-2]  # so the bridge ignores it
     assert watch.poller.list_faults() == []
+
+
+@on_all
+def test_a_label_matches_as_people_read_it(server, tmp_path):
+    watch = Watch(server, tmp_path)
+    watch.label = "\U0001f469\u200d\U0001f4bb\u00a0for corral \u2764"
+    watch.poll()
+    spellings = ("\U0001f469\u200d\U0001f4bb For Corral \u2764\ufe0f", watch.label, "for corral")
+    first, second, _ = (add_labelled(server, label=label) for label in spellings)
+    assert watch.poll() == [("added", first), ("added", second)]
+
+
+@on_all
+def test_a_renamed_label_is_sighted_anew_each_time(server, tmp_path):
+    watch = Watch(server, tmp_path)
+    watch.poll()
+    number = add_labelled(server)
+    assert watch.poll() == [("added", number)]
+    for _ in range(2):
+        server.rename_label("corral", "later")
+        assert watch.poll() == [("removed", number)]
+        server.rename_label("later", "corral")
+        assert watch.poll() == [("added", number)]
+    watch.poller.record_miss("shop", number)  # it was renamed and renamed back between two polls
+    assert watch.poll() == [("added", number)]
+    assert watch.poll() == []
+    assert (len(set(watch.ids)), len(set(watch.sightings))) == (2, 6)
+
+
+@on_all
+def test_a_token_has_an_identity_for_commits(server, tmp_path):
+    query = IdentityQuery(Watch(server, tmp_path).route, 60)
+    name, email = asyncio.run(identity_main.read_identity(query))
+    assert name == ask(server, "read_own_login")
+    assert f"{name}@" in email
 
 
 @on_all

@@ -247,6 +247,10 @@ class GiteaRepository:
     def set_issue_state(self, number, state):
         self.call("PATCH", f"/issues/{number}", {"state": state})
 
+    def rename_label(self, old, new):
+        (item,) = [item for item in self.call("GET", "/labels") if item["name"] == old]
+        self.call("PATCH", f"/labels/{item['id']}", {"name": new})
+
     def set_label(self, number, label, author, *, is_added=True):
         known = {item["name"]: item for item in self.call("GET", "/labels")}
         item = known.get(label) or self.call("POST", "/labels", {"name": label, "color": "#00aabb"})

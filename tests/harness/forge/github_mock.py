@@ -40,7 +40,7 @@ class GitHubMock(ForgeMock):
     def _serve_root(self, request: Request) -> Response | None:
         match request.method, request.path:
             case "GET", "/api/v3/user":
-                return Response(200, self._format_user(self.login))
+                return Response(200, self._format_user(self.login) | {"id": 7})
             case "POST", "/api/graphql":
                 return self._serve_graphql(**json.loads(request.body))
         return None

@@ -11,7 +11,7 @@ import ssl
 import subprocess
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -378,6 +378,13 @@ class ForgeMock:
         change_id = 1000 * number + len(issue.label_changes)
         issue.label_changes.append(LabelChange(change_id, label, author, issue.updated, is_added))
 
+    def rename_label(self, old: str, new: str) -> None:
+        for issue in self.issues.values():
+            issue.label_changes = [
+                replace(change, label=new) if change.label == old else change
+                for change in issue.label_changes
+            ]
+
     def _list_issues(self, request: Request) -> list[MockIssue]:
         issues = list(self.issues.values())
         if label := request.query.get("labels"):
@@ -428,6 +435,10 @@ class ForgeMock:
         if not parts:
             return Response(200, self._format_repository())
         call = [request.method, *parts]
+        if call == ["GET", "labels"]:
+            changes = [one for issue in self.issues.values() for one in issue.label_changes]
+            names = dict.fromkeys(change.label for change in changes)
+            return self._paginate(request, [{"name": name} for name in names])
         for serve in (self._serve_pulls, self._serve_issues, self._serve_commits):
             if response := serve(request, call):
                 return response

@@ -42,12 +42,14 @@ async def admit_event(
     ledger: Ledger, ghost: str, task: LateTask, event: LabelEvent, chat: OwnersChat | str
 ) -> Result:
     """Take the event once. `chat` is a reason if there is none. Raises `LedgerError`."""
-    seen_key = ids.mention_key(f"label-event:{event.id}", ghost)  # it outlives the task and its job
     result = Result.ADMITTED
     async with unprompted.open_locked(ledger) as connection:
         await connection.execute(late.SQL["advance"], ghost, task.cursor)
-        if not await connection.fetchval(issues.SQL["mark_seen"], seen_key):
-            result = Result.REPEATED
+        is_new = await _mark_seen(connection, ghost, event.id)
+        is_new_sighting = await _mark_seen(connection, ghost, _name_sighting(event))
+        if not is_new:
+            is_applied = is_new_sighting and await _apply_again(connection, ghost, event, chat)
+            result = Result.ADMITTED if is_applied else Result.REPEATED
         elif event.kind is LabelKind.REMOVED:
             await _withdraw(connection, ghost, event)
         elif isinstance(chat, str):
@@ -56,7 +58,7 @@ async def admit_event(
             _log.warning("label skipped", agent=ghost, number=event.number, reason=chat)
             result = Result.SKIPPED
         elif event.kind is LabelKind.ADDED:
-            await _accept(connection, ghost, event, chat)
+            await _accept(connection, ghost, event, chat, source=event.id)
         else:
             await _add_notice(connection, ghost, event, chat, task.notice)
         crashpoint(WRITTEN)
@@ -64,9 +66,43 @@ async def admit_event(
     return result
 
 
-async def _accept(connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat) -> None:
+def _name_sighting(event: LabelEvent) -> str:
+    return f"{event.id} {event.sighting}".rstrip()
+
+
+async def _mark_seen(connection: Connection, ghost: str, name: str) -> bool:
+    """Return whether the name is new. Its record outlives the task and its job."""
+    seen_key = ids.mention_key(f"label-event:{name}", ghost)
+    return bool(await connection.fetchval(issues.SQL["mark_seen"], seen_key))
+
+
+async def _apply_again(
+    connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat | str
+) -> bool:
+    """Follow a label that goes or returns by being renamed. Return whether a task has changed.
+
+    Only a task that was withdrawn before it began returns, and it replaces that one.
+    """
+    if event.kind is LabelKind.REMOVED:
+        return await _withdraw(connection, ghost, event)
+    issue = (ghost, event.repository, event.number)
+    task_id = await connection.fetchval(issues.SQL["find_withdrawn"], *issue)
+    if task_id is None or event.kind is not LabelKind.ADDED or isinstance(chat, str):
+        return False
+    if not await _accept(connection, ghost, event, chat, source=_name_sighting(event)):
+        return False
+    await connection.execute(issues.SQL["delete_withdrawn"], task_id)
+    text = f"Issue {event.number}: its task waits again, because its label is back."
+    await _add_notice(connection, ghost, event, chat, text)
+    return True
+
+
+async def _accept(
+    connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat, *, source: str
+) -> bool:
+    """Return whether the issue has got a task. If not, the owner is told why."""
     request = IssueRequest(
-        source=event.id,
+        source=source,
         ghost=ghost,
         project=event.project,
         repository=event.repository,
@@ -81,18 +117,20 @@ async def _accept(connection: Connection, ghost: str, event: LabelEvent, chat: O
     accepted = await issues.accept(connection, request)
     if refusal := _REFUSALS.get(accepted.verdict):
         await _add_notice(connection, ghost, event, chat, refusal.format(number=event.number))
+    return not refusal
 
 
-async def _withdraw(connection: Connection, ghost: str, event: LabelEvent) -> None:
+async def _withdraw(connection: Connection, ghost: str, event: LabelEvent) -> bool:
     if task := await issues.withdraw(connection, ghost, event.repository, event.number):
         text = f"Issue {task.number}: its task is withdrawn, because its label was removed."
         await _add_notice(connection, ghost, event, OwnersChat(task.owner, task.room_id), text)
+    return task is not None
 
 
 async def _add_notice(
     connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat, text: str
 ) -> None:
     """Queue a silent notice. It has the kind of a schedule's, which every release purges."""
-    notice_id = ids.room_notice(NoticeKind.SCHEDULE, f"label {event.id}", ghost)
+    notice_id = ids.room_notice(NoticeKind.SCHEDULE, f"label {_name_sighting(event)}", ghost)
     values = (notice_id, chat.room_id, ghost, chat.owner, None, text, False)
     await connection.execute(store.SQL["add_notice"], *values)

@@ -47,6 +47,26 @@ async def resolve_room(
     return joined
 
 
+async def find_latest_chat(
+    client: MatrixRooms, directory: RoomDirectory, ghost: str, user: str
+) -> str | Problem:
+    """Return the user's direct chat in which they last wrote, or else the oldest."""
+    chats = await _list_direct_chats(client, directory, ghost, user, "", only_first=False)
+    if not isinstance(chats, list):
+        return chats
+    if len(chats) == 1:
+        return chats[0]
+    written_ms = {}
+    for room_id in chats:
+        found = await client.read_last_written_ms(ghost, room_id, user)
+        if not isinstance(found, int | Forbidden | Unreachable):
+            return found
+        if isinstance(found, Unreachable) and not await client.is_available():
+            return found  # but one broken room must not hide the others
+        written_ms[room_id] = found if isinstance(found, int) else 0
+    return max(chats, key=written_ms.__getitem__)
+
+
 async def _find_direct_chat(
     client: MatrixRooms, directory: RoomDirectory, ghost: str, user: str, known: str
 ) -> str | Problem:
@@ -56,6 +76,20 @@ async def _find_direct_chat(
         is_joined = isinstance(room, Room) and ghost in room.ghosts
         if is_joined and await _is_chat_with(client, ghost, known, room, user) is True:
             return known
+    chats = await _list_direct_chats(client, directory, ghost, user, known, only_first=True)
+    return chats[0] if isinstance(chats, list) else chats
+
+
+async def _list_direct_chats(
+    client: MatrixRooms,
+    directory: RoomDirectory,
+    ghost: str,
+    user: str,
+    known: str,
+    *,
+    only_first: bool,
+) -> list[str] | Problem:
+    """Return at least one such room: `known` first, and then the oldest."""
     joined = await client.get(ghost, Path.v3.joined_rooms)
     if not isinstance(joined, dict):
         return joined
@@ -74,13 +108,16 @@ async def _find_direct_chat(
     def rank(room_id: str) -> tuple[bool, float, str]:
         return room_id != known, rooms[room_id].created_ms or math.inf, room_id
 
+    chats = []
     for room_id in sorted(rooms, key=rank):
         is_chat = await _is_chat_with(client, ghost, room_id, rooms[room_id], user)
         if not isinstance(is_chat, bool):  # the caller would stay in the next best chat
             return is_chat
         if is_chat:
-            return room_id
-    return missing
+            chats.append(room_id)
+            if only_first:
+                break
+    return chats or missing
 
 
 async def _is_chat_with(

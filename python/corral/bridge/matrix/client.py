@@ -344,6 +344,22 @@ class MatrixRooms(GhostClients):
             if is_event_of(event, room_id) and has_relation(event, "m.replace", event_id)
         ]
 
+    async def read_last_written_ms(self, ghost: str, room_id: str, user: str) -> int | Problem:
+        """Return the timestamp of the user's latest message, or 0 if none is found."""
+        written = {"senders": [user], "types": ["m.room.message", "m.room.encrypted"]}
+        query = {
+            "dir": "b",
+            "limit": str(self.options.find_page_events),  # some servers count filtered events
+            "filter": json.dumps(written),
+        }
+        page = await self._get_timeline(ghost, Path.v3.rooms[room_id].messages, query)
+        if not isinstance(page, dict):
+            return page
+        for event in _chunk(page):
+            if event.get("sender") == user and event.get("type") in written["types"]:
+                return as_int(event.get("origin_server_ts")) or 0
+        return 0
+
     async def since_invitation(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
         """Return the latest events since the ghost was invited, oldest first."""
         query = {"dir": "b", "limit": str(self.options.find_page_events)}

@@ -21,6 +21,16 @@ SELECT * FROM bridge_issues
    AND (continues OR starts > 0 AND obstacle IS NULL)
  ORDER BY seq DESC LIMIT 1;
 
+-- name: find_withdrawn
+-- The issue's latest task, if it has lost its label before it began.
+SELECT task_id
+  FROM (SELECT * FROM bridge_issues WHERE $1 IN (ghost, moved_from) AND repository = $2 AND number = $3
+         ORDER BY seq DESC LIMIT 1) AS latest
+ WHERE state = 'ended' AND reason IN ('withdrawn', 'unlabelled') AND NOT continues AND paused_at IS NULL;
+
+-- name: delete_withdrawn
+DELETE FROM bridge_issues WHERE task_id = $1 AND state = 'ended';
+
 -- name: count_waiting
 SELECT count(*) FROM bridge_issues WHERE ghost = $1 AND state = 'waiting' AND NOT summarised;
 

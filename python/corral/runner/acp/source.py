@@ -167,7 +167,11 @@ class AcpSource:
     def issues(self) -> IssueTasks:
         from corral.runner.issues.tasks import IssueTasks
 
-        return IssueTasks(self.agent, self.plan, self._channels, self.git)
+        return IssueTasks(self.agent, self.plan, self._channels, self.git, self._record_label_miss)
+
+    def _record_label_miss(self, project: str, number: int) -> None:
+        if self.follower is not None:
+            self.follower.label_poller.record_miss(project, number)
 
     @property
     def leaders(self) -> set[int]:

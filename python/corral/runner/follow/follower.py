@@ -108,7 +108,7 @@ class Follower:
         self._checking = self._open_checking(spool)
         self.merge_orders = self._open_merge_orders(channels / f"merge-orders-{agent}" / source)
         labels = channels / f"labels-{agent}" / source
-        self._label_poller = LabelPoller(labels, context, spool)
+        self.label_poller = LabelPoller(labels, context, spool)
         self._writer_checks = WriterChecks(plan, git)
         self._tasks: list[asyncio.Task[None]] = []
         self._terminals: dict[Path, asyncio.Task[None]] = {}  # by conversation
@@ -156,7 +156,7 @@ class Follower:
             self._tasks.append(report_errors(asyncio.create_task(removing)))
         if self.merge_orders:
             self._tasks.append(report_errors(asyncio.create_task(self.merge_orders.keep_current())))
-        self._tasks += self._label_poller.start()
+        self._tasks += self.label_poller.start()
         self._tasks += self._writer_checks.start()
 
     async def _keep_records_current(self) -> None:
@@ -214,7 +214,7 @@ class Follower:
 
     def list_faults(self) -> list[Finding]:
         """Return the problems of records and polls, for the doctor and the operator's alerts."""
-        faults = self._store.list_faults() + self._label_poller.list_faults()
+        faults = self._store.list_faults() + self.label_poller.list_faults()
         faults += self._writer_checks.list_faults()
         for poller in self._pollers.values():
             faults += poller.list_faults()

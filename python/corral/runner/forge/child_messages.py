@@ -38,6 +38,13 @@ class IssueQuery(NamedTuple):
     timeout_s: float
 
 
+class IdentityQuery(NamedTuple):
+    """Asks for the `Identity` of the token's account."""
+
+    route: ForgeRoute
+    timeout_s: float
+
+
 class _HasRoute(Protocol):
     @property
     def route(self) -> ForgeRoute: ...

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, Literal, NamedTuple
 
+from corral.core.issue_labels import is_same_label
+
 ADDRESS: Final = "/corral"  # a comment that begins with it is meant for the agent
 TIME_FORMAT: Final = "%Y-%m-%dT%H:%M:%SZ"  # in UTC, so that times sort as text
 
@@ -52,7 +54,14 @@ class Issue(NamedTuple):
     updated: str = ""  # the forge's time of its last change
 
     def has_label(self, name: str) -> bool:
-        return name.casefold() in map(str.casefold, self.labels)
+        return any(is_same_label(name, label) for label in self.labels)
+
+
+class Identity(NamedTuple):
+    """The name and address that a forge recognises as an account's in commits."""
+
+    name: str
+    email: str
 
 
 class Edit(NamedTuple):

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from corral.core.issue_labels import is_same_label
 from corral.core.wire.issues import Assignment, IssueState, Obstacle
 
 
@@ -31,7 +32,7 @@ def find_obstacle(assignment: Assignment, facts: IssueFacts, label: str) -> Obst
     if assignment.digest not in ("", facts.digest):
         return Obstacle.CHANGED
     if assignment.by_label:
-        if label.casefold() not in map(str.casefold, facts.labels):
+        if not any(is_same_label(label, other) for other in facts.labels):
             return Obstacle.UNLABELLED
         if not facts.is_by_writer:  # its author has lost access, so the task could not read it
             return Obstacle.CHANGED

@@ -5,7 +5,7 @@ because their journals lead to its pull requests.
 """
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -55,11 +55,19 @@ class Start(NamedTuple):
 class IssueTasks:
     """The issue tasks of one source."""
 
-    def __init__(self, agent: str, plan: AcpPlan, channels: Path, git: Git) -> None:
+    def __init__(
+        self,
+        agent: str,
+        plan: AcpPlan,
+        channels: Path,
+        git: Git,
+        on_unlabelled: Callable[[str, int], None],
+    ) -> None:
         self._agent = agent
         self._plan = plan
         self._channels = channels
         self._git = git
+        self._on_unlabelled = on_unlabelled  # gets the project and the issue's number
 
     async def report(
         self, chat: Channel, project: str, home: str, numbers: Sequence[int]
@@ -172,7 +180,10 @@ class IssueTasks:
         others = {branch: home for branch, home in branches.items() if branch not in own}
         (facts,) = await self._ask(route, {assignment.number: others})
         label = assignment.label or self._plan.projects[project].get("issue_label") or ""
-        return find_obstacle(assignment, facts, label)
+        obstacle = find_obstacle(assignment, facts, label)
+        if obstacle is Obstacle.UNLABELLED:
+            self._on_unlabelled(project, assignment.number)
+        return obstacle
 
     def _open_index(self, repository: str, number: int) -> RecordSet:
         """Return the holder of an issue's list of conversations. All sources share it."""

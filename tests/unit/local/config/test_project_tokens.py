@@ -75,6 +75,7 @@ def test_the_remote_tells_where_the_token_goes(remote, settings, expected):
         (f"{FLAGS} --project-token=shop=UNSET", "UNSET is not set"),
         ("--isolate --project=shop=~/shop --follow=fix", "needs a project with a token"),
         (f"{FLAGS} --issue-label=a,b", "must be one label"),
+        (f"{FLAGS} --issue-label=\u200d", "must be one label"),
         (f"{FLAGS} --issue-label=corral --issue-owner=ann", "must be a user id"),
         (f"{FLAGS} --project-forge=gitea", "takes NAME=KIND"),
         (f"{FLAGS} --project-forge=other=gitea", "--project-forge: there is no project"),
@@ -114,7 +115,9 @@ def test_only_its_flag_lets_writers_start_turns(configure, shop, capsys, flag):
 
 @pytest.mark.suite("ci")
 def test_a_label_is_announced_and_needs_one_owner(configure, shop, capsys):
-    agent = configure(f"{FLAGS} --issue-label=corral {AGENT}").description.agents["scout"]
+    label = "\U0001f469\u200d\U0001f4bbcorral"
+    agent = configure(f"{FLAGS} --issue-label={label} {AGENT}").description.agents["scout"]
+    assert agent.runner["projects"]["shop"]["issue_label"] == label
     for finding in isolation.explain_limits("scout", agent, shop):
         print_finding(finding)
     assert "unprompted_budget limits that" in " ".join(capsys.readouterr().err.split())

@@ -124,6 +124,15 @@ async def test_a_query_learns_of_the_other_projects_and_of_refused_choices(backl
     assert gone.others == (issues.OtherProject(name="shop", url=shop.url),)
 
 
+async def test_a_clone_gets_the_tokens_identity_only_if_the_owner_has_none(backlog, mock):
+    show = "sh git -c user.useConfigOnly=true var GIT_AUTHOR_IDENT"
+    reply, _ = await backlog.send(1, show)
+    assert "Ada <private@example.org>" in reply
+    backlog.shop.run("git config --global --remove-section user")
+    reply, _ = await backlog.send(2, show)
+    assert f"{mock.login} <7+{mock.login}@users.noreply.127.0.0.1>" in reply
+
+
 async def test_a_task_looks_again_before_it_calls_the_model(backlog, mock):
     (entry,) = (await backlog.ask(2)).entries
     mock.issues[1].state = "closed"

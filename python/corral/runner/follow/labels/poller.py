@@ -11,6 +11,7 @@ from corral.core import codec, logs
 from corral.core.crashpoints import crashpoint, register
 from corral.core.diagnosis.findings import Finding
 from corral.core.ids import hex_id
+from corral.core.issue_labels import is_same_label
 from corral.core.wire.issues import LabelEvent
 from corral.core.wire.run_facts import RunFacts
 from corral.runner.follow.labels import rules
@@ -65,6 +66,26 @@ class LabelPoller:
             faults += failures.list_faults(f"labelled issues of {project}")
         return faults
 
+    def record_miss(self, project: str, number: int) -> None:
+        """Record that a task has found its issue without the label. Raises `OSError`.
+
+        The label may be back before the next poll, which would then see no change.
+        """
+        if project in self._failures:
+            directories.write_durably(self._locate(project).with_suffix(f".{number}.missed"), b"")
+
+    def _forget_missed(self, project: str, record: LabelRecord) -> LabelRecord:
+        """Return the record without those issues, so that they are read anew. Raises `OSError`."""
+        files = list(self._directory.glob(f"{self._locate(project).stem}.*.missed"))
+        missed = {file.name.split(".")[1] for file in files}
+        if missed & record.marks.keys():
+            marks = {key: mark for key, mark in record.marks.items() if key not in missed}
+            record = replace(record, marks=marks)
+            self._write_record(project, record)
+        for file in files:
+            file.unlink()
+        return record
+
     async def _keep_polling(self, project: str) -> None:
         while True:
             is_behind = await self.poll(project)
@@ -76,7 +97,7 @@ class LabelPoller:
         if not route["token"]:  # the runner's own check reports that
             return False
         try:
-            record = self._read_record(project, route)
+            record = self._forget_missed(project, self._read_record(project, route))
             async with self._context.budgets.reserve(route, READING_REQUESTS) as may_poll:
                 if not may_poll:
                     return False
@@ -136,6 +157,7 @@ class LabelPoller:
 
     def _send(self, project: str, repository: str, event: Event) -> bool:
         """Queue an event for the bridge, and return whether it is on disk."""
+        turn = self._spool.new_id()
         label_event = LabelEvent(
             id=hex_id("cowboy/label-event/1", repository, str(event.number), event.key, event.kind),
             kind=event.kind,
@@ -144,11 +166,11 @@ class LabelPoller:
             number=event.number,
             owner=self._context.plan.projects[project].get("issue_owner", ""),
             handed_over_s=parse_time_ms(event.time) // 1000 if event.time else 0,
+            sighting=hex_id("cowboy/label-sighting/1", turn) if event.may_recur else "",
         )
         facts = RunFacts(label_event=label_event).to_json()
         text = event.text or f"Issue {event.number}: its label was {event.kind}."
         result = RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True, facts=facts)
-        turn = self._spool.new_id()
         _log.info("label_event", number=event.number, kind=event.kind, turn_id=turn)
         late = Late(turn, result, after="", after_attempt=0, sender=None, channel=None, thread=None)
         return self._spool.add(late)
@@ -164,7 +186,8 @@ class LabelPoller:
             stored = codec.convert(json.loads(self._locate(project).read_bytes()), LabelRecord)
         except FileNotFoundError, ValueError:
             return new
-        return stored if (stored.label, stored.repository) == (label, new.repository) else new
+        is_same = stored.repository == new.repository and is_same_label(stored.label, label)
+        return stored if is_same else new
 
     def _write_record(self, project: str, record: LabelRecord) -> None:
         content = json.dumps(codec.to_json(record)).encode()

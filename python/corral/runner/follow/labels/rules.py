@@ -6,7 +6,8 @@
 | added by a writer, to another issue | a notice |
 | added by anybody else, or by a bot | none |
 | older than the first poll | one notice for all |
-| removed, or replaced, after `added` | `removed` |
+| removed, replaced or renamed, after `added` | `removed` |
+| renamed back | the same `added`, for which the bridge only restores a withdrawn task |
 
 Times are the forge's, so the runner's clock does not matter. They sort as text.
 """
@@ -86,6 +87,7 @@ class Event(NamedTuple):
     number: int = 0
     text: str = ""
     time: str = ""  # of the labelling that hands an issue over
+    may_recur: bool = False  # a renamed label goes and returns without a new labelling
 
 
 def is_old(record: LabelRecord, number: int, time: str) -> bool:
@@ -107,7 +109,9 @@ def apply_reading(
     is_relabelled = reading.labelling not in ("", known.labelling)
     events = []
     if known.is_handed_over and (is_relabelled or not reading.is_labelled):
-        events.append(Event(LabelKind.REMOVED, known.labelling, number))
+        events.append(
+            Event(LabelKind.REMOVED, known.labelling, number, may_recur=not is_relabelled)
+        )
     if is_relabelled:
         event = _judge_labelling(record, reading, project)
         is_handed_over = event is not None and event.kind is LabelKind.ADDED
@@ -124,7 +128,7 @@ def _judge_labelling(record: LabelRecord, reading: Reading, project: str) -> Eve
     if reading.is_by_writer is False or is_old(record, number, reading.time):
         return None
     if reading.is_by_writer and reading.is_writers_issue:
-        return Event(LabelKind.ADDED, reading.labelling, number, time=reading.time)
+        return Event(LabelKind.ADDED, reading.labelling, number, time=reading.time, may_recur=True)
     why = "its author is not known to be a writer, and could change the text afterwards"
     if reading.is_by_writer is None:
         why = "the forge does not say whether the person who added it may write"

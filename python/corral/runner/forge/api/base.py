@@ -6,10 +6,11 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any, ClassVar, Final
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 import aiohttp
 
+from corral.core.issue_labels import is_same_label
 from corral.runner.forge.api.client import Client, ForgeError, convert_shape_errors
 from corral.runner.forge.facts import (
     TIME_FORMAT,
@@ -18,6 +19,7 @@ from corral.runner.forge.facts import (
     Comment,
     DiscussionPart,
     History,
+    Identity,
     Issue,
     Labelling,
     Pull,
@@ -140,6 +142,22 @@ class Forge(ABC):
         except ForgeError as error:
             self.unread[part] = error
 
+    async def list_labelled_issues(self, label: str) -> list[Issue]:
+        """Return the open issues that have this label in any spelling, except confidential ones.
+
+        Only `read_issue` is sure to fill in `is_by_bot`.
+        """
+        try:
+            names = [item["name"] for item in await self.client.read_pages("/labels")]
+        except ForgeError as error:
+            if error.is_temporary or error.wait_s:
+                raise
+            names = []  # if the token is at fault, the next request says so
+        issues = {}
+        for name in [name for name in names if is_same_label(name, label)] or [label]:
+            issues |= {issue.number: issue for issue in await self._list_issues_by_label(name)}
+        return list(issues.values())
+
     async def read_own_login(self) -> str:
         """Return the login of the token's account, or "" if the forge does not say."""
         if self._own_login is None:
@@ -167,6 +185,10 @@ class Forge(ABC):
     @abstractmethod
     def locate_api(self) -> str:
         """Return the repository's URL in the API."""
+
+    @abstractmethod
+    async def read_own_identity(self) -> Identity | None:
+        """Return how the token's account signs commits, or None if the forge does not say."""
 
     @abstractmethod
     async def _request_own_login(self) -> str:
@@ -237,11 +259,8 @@ class Forge(ABC):
         """Return the last edits of the title and the description, as far as the forge has them."""
 
     @abstractmethod
-    async def list_labelled_issues(self, label: str) -> list[Issue]:
-        """Return the open issues that have this label, except the confidential ones.
-
-        Only `read_issue` is sure to fill in `is_by_bot`.
-        """
+    async def _list_issues_by_label(self, label: str) -> list[Issue]:
+        """Ask the forge for `list_labelled_issues`, with a name as the forge spells it."""
 
     @abstractmethod
     async def find_labelling(self, number: int, label: str) -> Labelling | None:
@@ -278,9 +297,14 @@ def read_time(item: Any, key: str) -> str:
     return format_time(item[key]) if item.get(key) else ""
 
 
+def format_hidden_address(local_part: str, domain_prefix: str, url: str) -> str:
+    """Return the address that a forge gives an account in the place of its real one."""
+    return f"{local_part}@{domain_prefix}.{urlsplit(url).hostname}"
+
+
 def is_about_label(event: Any, label: str) -> bool:
     """Whether an issue's event names this label. That of a deleted label names none."""
-    return bool(event.get("label")) and event["label"]["name"].casefold() == label.casefold()
+    return bool(event.get("label")) and is_same_label(event["label"]["name"], label)
 
 
 def format_place(path: str, line: int | None) -> str:

@@ -12,6 +12,7 @@ import aiohttp
 from corral.runner.forge.api import gitea_conflicts, gitea_rules, github_formats
 from corral.runner.forge.api.base import (
     Forge,
+    format_hidden_address,
     format_place,
     format_time,
     keep_latest,
@@ -27,6 +28,7 @@ from corral.runner.forge.facts import (
     DiscussionPart,
     Edit,
     History,
+    Identity,
     Issue,
     Labelling,
     Pull,
@@ -68,16 +70,30 @@ class Gitea(Forge):
         await super().check_access()
         await self.client.find("/issues/comments", limit=1, page=1)
 
+    async def read_own_identity(self) -> Identity | None:
+        user = await self._find_own_user()
+        if user is None:
+            return None
+        email = user.get("email")
+        settings = await self.client.read_if_allowed(f"{self.route['url']}/api/v1/user/settings")
+        if not email or (settings and settings.get("hide_email")):
+            email = format_hidden_address(user["login"].lower(), "noreply", self.route["url"])
+        return Identity(user.get("full_name") or user["login"], email)
+
     async def _request_own_login(self) -> str:
-        """Ask for the token's login, or find it among the assignees if `/user` is forbidden.
+        user = await self._find_own_user()
+        return parse_login(user) if user else ""
+
+    async def _find_own_user(self) -> Any:
+        """Ask for the token's account, or find it among the assignees if `/user` is forbidden.
 
         `/user` needs another scope. In a list of users, only one's own entry has private fields
         such as `active`.
         """
         if user := await self.client.read_if_allowed(f"{self.route['url']}/api/v1/user"):
-            return parse_login(user)
+            return user
         own = [user for user in await self._list_assignees() if user.get("active")]
-        return parse_login(own[0]) if len(own) == 1 else ""
+        return own[0] if len(own) == 1 else None
 
     async def _request_may_write(self, login: str) -> bool | None:
         """Ask whether an account may write, or infer it from the repository's assignees.
@@ -380,7 +396,7 @@ class Gitea(Forge):
             return None
         return None if item.get("pull_request") else github_formats.parse_issue(item)
 
-    async def list_labelled_issues(self, label: str) -> list[Issue]:
+    async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="open", type="issues", labels=label)
         return github_formats.parse_labelled_issues(items, label)
 

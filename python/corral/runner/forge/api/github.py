@@ -7,7 +7,14 @@ from urllib.parse import quote, urlsplit
 
 import aiohttp
 
-from corral.runner.forge.api.base import Forge, format_place, format_time, read_time, sort_comments
+from corral.runner.forge.api.base import (
+    Forge,
+    format_hidden_address,
+    format_place,
+    format_time,
+    read_time,
+    sort_comments,
+)
 from corral.runner.forge.api.client import (
     PAGES_MAX,
     RATE_LIMIT_DEFAULT_S,
@@ -29,6 +36,7 @@ from corral.runner.forge.facts import (
     DiscussionPart,
     Edit,
     History,
+    Identity,
     Issue,
     Labelling,
     Pull,
@@ -78,6 +86,14 @@ class GitHub(Forge):
 
     def locate_api(self) -> str:
         return f"{locate_root(self.route['url'])}/repos/{quote(self.route['repository'])}"
+
+    async def read_own_identity(self) -> Identity | None:
+        user = await self.client.read_if_allowed(f"{self._root}/user")
+        if not user:
+            return None
+        local_part = f"{user['id']}+{user['login']}"
+        email = format_hidden_address(local_part, "users.noreply", self.route["url"])
+        return Identity(user.get("name") or user["login"], email)
 
     async def _request_own_login(self) -> str:
         user = await self.client.read_if_allowed(f"{self._root}/user")
@@ -202,7 +218,7 @@ class GitHub(Forge):
             edits.append(edit)
         return History(edits, format_time(fields["createdAt"]))
 
-    async def list_labelled_issues(self, label: str) -> list[Issue]:
+    async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="open", labels=label)
         return parse_labelled_issues(items, label)
 

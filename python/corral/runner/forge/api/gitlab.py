@@ -12,6 +12,7 @@ from corral.runner.forge.api import gitlab_checks, gitlab_notes
 from corral.runner.forge.api.base import (
     DELETED_USER,
     Forge,
+    format_hidden_address,
     format_time,
     is_about_label,
     keep_latest,
@@ -24,6 +25,7 @@ from corral.runner.forge.facts import (
     DiscussionPart,
     Edit,
     History,
+    Identity,
     Issue,
     Labelling,
     Pull,
@@ -59,6 +61,14 @@ class GitLab(Forge):
 
     def locate_api(self) -> str:
         return f"{self.route['url']}/api/v4/projects/{quote(self.route['repository'], safe='')}"
+
+    async def read_own_identity(self) -> Identity | None:
+        user = await self.client.read_if_allowed(f"{self._root}/user")
+        if not user:
+            return None
+        local_part = f"{user['id']}-{user['username']}"
+        hidden = format_hidden_address(local_part, "users.noreply", self.route["url"])
+        return Identity(user.get("name") or user["username"], user.get("commit_email") or hidden)
 
     async def _request_own_login(self) -> str:
         user = await self.client.read_if_allowed(f"{self._root}/user")
@@ -273,7 +283,7 @@ class GitLab(Forge):
                     return History(_list_edits(widget), format_time(item["createdAt"]))
         return History()
 
-    async def list_labelled_issues(self, label: str) -> list[Issue]:
+    async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="opened", labels=label)
         issues = [_parse_issue(item) for item in items if not item["confidential"]]
         return [issue for issue in issues if issue.has_label(label)]

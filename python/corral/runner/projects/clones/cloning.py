@@ -10,6 +10,7 @@ from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
 from corral.runner.projects.clones.bases import Base, Start
 from corral.runner.projects.clones.clone_requests import CloneRequest, SourceError
+from corral.runner.projects.clones.identities import complete_identity
 from corral.runner.projects.clones.ignored_files import IgnoredFiles
 from corral.runner.projects.clones.manifests import Manifest, write_manifest
 from corral.runner.projects.clones.private_work import PRIVATE_REFS, PrivateWork
@@ -109,7 +110,11 @@ class _Builder:
         await self._copy_safeguards()
         self._describe_ignored()
         await self._describe_absent()
-        await self._describe_lost()
+        listing = await self._git.run_in(self._directory, *git_settings.LIST_SETTINGS)
+        seen_by_agent = git_settings.parse_settings(listing)
+        self._describe_lost(seen_by_agent)
+        if forge := self._request.forge:
+            self._configure(*await complete_identity(self._git, forge, seen_by_agent))
         plain_words = await self._find_plain_words(base)
         if self._private:
             await self._private.drop_objects()
@@ -439,9 +444,7 @@ class _Builder:
                     return False
         return True
 
-    async def _describe_lost(self) -> None:
-        listing = await self._git.run_in(self._directory, *git_settings.LIST_SETTINGS)
-        seen_by_agent = git_settings.parse_settings(listing)
+    def _describe_lost(self, seen_by_agent: Sequence[Setting]) -> None:
         lost_settings = git_settings.describe_lost(
             self._source.settings, seen_by_agent, has_token=self._request.forge is not None
         )
