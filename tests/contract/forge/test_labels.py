@@ -15,7 +15,7 @@ from corral.runner.follow.labels import poll_main, poller
 from corral.runner.follow.labels.rules import LabelRequest
 from corral.runner.follow.request_budget import RequestBudgets
 from corral.runner.forge.child_messages import IdentityQuery
-from corral.runner.projects.clones import identity_main
+from corral.runner.forge.setup import account_main
 from tests.contract.forge.test_forge_facts import GITHUB, GITLAB, ask, gitea, on, on_all, server
 from tests.harness.forge.mocks import Response
 
@@ -145,7 +145,7 @@ def test_a_renamed_label_is_sighted_anew_each_time(server, tmp_path):
 @on_all
 def test_a_token_has_an_identity_for_commits(server, tmp_path):
     query = IdentityQuery(Watch(server, tmp_path).route, 60)
-    name, email = asyncio.run(identity_main.read_identity(query))
+    name, email = asyncio.run(account_main.read_identity(query))
     assert name == ask(server, "read_own_login")
     assert f"{name}@" in email
 

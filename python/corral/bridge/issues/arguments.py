@@ -29,6 +29,7 @@ from corral.bridge.issues.references import (
     is_missing_link,
     scan_line,
 )
+from corral.core.chat.grammar import parse_message
 from corral.core.wire.issues import NUMBERS_MAX
 
 USAGE: Final = (
@@ -42,7 +43,8 @@ _WHICH_ISSUES: Final = (
 )
 _ISSUE_OR_TEXT: Final = (
     "Nothing was started. Is {number} {where} an issue to do, or part of the instructions? "
-    "Give an issue a line of its own, as in `#{number}: add tests`. Or reword the instructions."
+    "Give an issue a line of its own, as in `#{number}: add tests`. "
+    "Instructions in a code block stay as they are."
 )
 _WHOSE_TEXT: Final = (
     "Nothing was started. Which issues is the text {where} for? Write it after their numbers and "
@@ -52,21 +54,26 @@ _LIST_NUMBER: Final = (
     "Nothing was started. Is {number} {where} an issue, or only the number of a list's item? "
     "Write an issue as `#{number}`, and start a list at 1."
 )
+_LATE_COMMAND: Final = (
+    "Nothing was started. Is the command {where} meant to run? Put `!project` or `!model` above "
+    "`!issue`, and send any other in a message of its own."
+)
 _NOT_A_LIST: Final = (
     "Nothing was started. Did you mean `!issue {numbers}`, which hands issues over? "
     "`!issues` alone lists the tasks."
 )
 
 _COMMAND: Final = re.compile(rf"\A[^\S\n]*+!issue(?![\w-])[^\S\n]*+{COLON}?", re.IGNORECASE)
+_SYMBOL: Final = "[\u2190-\u21ff\u25a0-\u2775\u2794-\u2bff\U0001f300-\U0001faff\ufe0f]"  # or emoji
 _BULLET: Final = re.compile(
-    rf"\s*+(?:[{DASHES}\u2022\u2023\u2043\u00b7\u25a0-\u25ff\u30fb]\ufe0f?|[*+](?=\s))?"
+    rf"\s*+(?:[{DASHES}\u2022\u2023\u2043\u00b7\u30fb]|{_SYMBOL}++|(?:[*+]|[a-z][.)])(?=\s))?"
     r"\s*+(?:\[[ xX]\](?!\())?\s*+"
 )
 _ITEM_NUMBER: Final = re.compile(
     rf"\(?(\d{{1,9}}+)(?:\\?[.)\uff0e\uff09](?:\s++(?=\S)|(?={HASH}|[^\W\d]))|\ufe0f?\u20e3\s*+)"
 )
 _EMPTY_ITEM: Final = re.compile(r"(\d{1,9}+)[.)]\s*+\Z")
-_LINE_END: Final = re.compile(rf"(?:[.!\u3002\uff01]|\s|{DECORATION})*+\Z")
+_LINE_END: Final = re.compile(rf"(?:[.!\u3002\uff01]|\s|{DECORATION}|{_SYMBOL})*+\Z")
 _TEXT_START: Final = re.compile(rf"{COLON}(?:[*_]++(?=\s|\Z))?|[{DASHES}]{{1,2}}+(?=\s++\D)")
 _OPEN_LIST: Final = (",", "\uff0c", "\u3001", "&", " and")
 # Within instructions, what looks like the start of another issue's.
@@ -239,9 +246,11 @@ class _Parser:
         self._add_text(text)
 
     def _continue_text(self, line: str) -> None:
-        """A paragraph below several groups may be meant for all of them."""
-        *earlier, last = self._groups[-1].lines
-        is_paragraph = bool(earlier) and not last.strip() and not line[0].isspace()
+        """Add a line to the instructions. Below several groups, a paragraph may be for all."""
+        if line.startswith("!") and parse_message(line).calls:
+            raise self._ask(_LATE_COMMAND)
+        lines = self._groups[-1].lines
+        is_paragraph = len(lines) > 1 and not lines[-1].strip() and not line[0].isspace()
         if is_paragraph and len(self._groups) > 1:
             raise self._ask(_WHOSE_TEXT)
         self._add_text(line)

@@ -21,7 +21,7 @@ DECORATION: Final = (
 )
 
 _DIGITS: Final = r"\d{1,20}+"
-_FILLER: Final = r"(?:and|also|plus|please|!?issues?|no\.|nr\.)(?![\w/-])"
+_FILLER: Final = r"(?:and|also|then|plus|please|!?issues?|no\.|nr\.)(?![\w/-])"
 _GAP: Final = re.compile(rf"(?:[\s,;&+\uff0c\uff1b\u3001\u2116]|{_FILLER})++", re.IGNORECASE)
 _DECORATION: Final = re.compile(f"{DECORATION}++")
 _URL: Final = (

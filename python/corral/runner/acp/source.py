@@ -21,6 +21,8 @@ from corral.runner.projects.attachments.provenance import Activity
 from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.clones.clone_paths import locate_check_clone
 from corral.runner.projects.projects import Projects
+from corral.runner.projects.repositories.git import Git
+from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import (
     Clone,
     PrepareRequest,
@@ -82,7 +84,7 @@ class AcpSource:
             plan, directory, launcher, self.roster.is_busy, self.roster.vacate
         )
         self.git = self._checkouts.git
-        self.projects = Projects(plan, self._checkouts, agent)
+        self.projects = Projects(plan, self._checkouts, agent, _find_identity)
         self.retention = Retention(
             agent, name, channels, self.roster.has_process, self.roster.has_work, launcher.homes
         )
@@ -247,3 +249,9 @@ class AcpSource:
 
     async def list_clones(self, *, sizes: bool = False) -> list[Clone]:
         return await self._checkouts.list_clones(sizes=sizes)
+
+
+async def _find_identity(git: Git, route: ForgeRoute) -> tuple[str, str]:
+    from corral.runner.forge.setup.account import find_identity
+
+    return await find_identity(git, route)

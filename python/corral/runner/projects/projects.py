@@ -16,7 +16,7 @@ from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
 from corral.runner import crashpoints
 from corral.runner.projects.checkouts import Checkouts
-from corral.runner.projects.clones.clone_requests import CloneRequest
+from corral.runner.projects.clones.clone_requests import CloneRequest, FindIdentity
 from corral.runner.projects.environment_script import ScriptFailures
 from corral.runner.projects.lineage import (
     Holding,
@@ -59,11 +59,18 @@ def is_choice(request: PrepareRequest) -> bool:
 class Projects:
     """The projects of one source. Methods raise `AgentError` and `OSError`, except `locate`."""
 
-    def __init__(self, plan: AcpPlan, checkouts: Checkouts, agent: str = "") -> None:
+    def __init__(
+        self,
+        plan: AcpPlan,
+        checkouts: Checkouts,
+        agent: str = "",
+        find_identity: FindIdentity | None = None,
+    ) -> None:
         self.git = checkouts.git
         self.script_failures = ScriptFailures(plan.projects)
         self.agent = agent
         self._plan = plan
+        self._find_identity = find_identity
         self._checkouts = checkouts
 
     def find_name(self, answer: str | None) -> str | None:
@@ -159,6 +166,7 @@ class Projects:
             location.directory,
             location.branch,
             is_replacement=was_here,
+            find_identity=self._find_identity,
             forge=self._plan.forges.get(location.project),
             session=channel.session,
             is_for_guest=homes is not None and homes.locate_directory(channel) is not None,

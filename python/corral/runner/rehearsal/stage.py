@@ -18,6 +18,7 @@ from corral.runner.checks.output import OutputTail
 from corral.runner.checks.repository import CheckRepository
 from corral.runner.checks.runs import CheckRunner
 from corral.runner.checks.shell import COMMAND, Outcome, Shell
+from corral.runner.forge.setup.account import find_identity
 from corral.runner.homes.registry import Homes
 from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.network.refusals import append_refusal, take_refusals
@@ -162,7 +163,9 @@ async def open_stage(setup: Setup, show: Callable[[bytes], None]) -> AsyncIterat
         location = Location(setup.project, clone, name_branch(channel))
         project = setup.plan.projects[setup.project]
         forge = setup.plan.forges.get(setup.project)
-        request = CloneRequest(project, clone, location.branch, forge=forge)
+        request = CloneRequest(
+            project, clone, location.branch, forge=forge, find_identity=find_identity
+        )
         description = await checkouts.provide(request)
 
         workplace = Workplace(setup.plan, channel, location)

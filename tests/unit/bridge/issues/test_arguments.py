@@ -38,6 +38,7 @@ def test_a_list_can_be_written_in_many_ways():
         "\n1. #12\n2) 13\n3.#14\n4. ",
         "\n- [ ] **#12**\n- [x] `13`\n- \\#14",
         "\n```\n12\n13\n14\n```",
+        "\na) 12\n\U0001f449 13\nthen 14 \U0001f64f",
         " 12\n!issue 13\n!issue 14",
         " team/shop#12 Shop#13-14",
         f" [Fix [the] cart]({SHOP}/issues/12), [#13]({SHOP}/issues/13) ({SHOP}/issues/14).",
@@ -78,6 +79,7 @@ def test_what_is_ambiguous_gets_a_question():
         *(" 1: a, 2: b", " #1: a #2: b", " 1: a\n2 b", " 1: a\n902. b", " 1: a\n2: b\n\nBe brief"),
         f" [#12]({SHOP}/issues/13)",
         f" 12 {SHOP}/wiki/13",
+        " 12: a\n!model haiku",
     ]
     assert [text for text in texts if "?" not in str(parse(text))] == []
     assert "Is 902 in line 2 an issue" in parse(" 901: a\n902 b")

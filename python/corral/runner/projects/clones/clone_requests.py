@@ -1,12 +1,15 @@
 """The request for a clone, and its refusal. Only a runner that clones loads `cloning`."""
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from corral.runner.projects.repositories.git import CommandError
+from corral.runner.projects.repositories.git import CommandError, Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.replies.outcome import AgentError
+
+# Returns the name and address of the token's account.
+FindIdentity = Callable[[Git, ForgeRoute], Awaitable[tuple[str, str]]]
 
 
 class CloneRequest(NamedTuple):
@@ -27,6 +30,7 @@ class CloneRequest(NamedTuple):
     is_for_guest: bool = False
     is_follow_up: bool = False
     is_for_issue: bool = False
+    find_identity: FindIdentity | None = None
 
 
 class NoRoomError(AgentError):

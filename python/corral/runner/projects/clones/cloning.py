@@ -113,8 +113,7 @@ class _Builder:
         listing = await self._git.run_in(self._directory, *git_settings.LIST_SETTINGS)
         seen_by_agent = git_settings.parse_settings(listing)
         self._describe_lost(seen_by_agent)
-        if forge := self._request.forge:
-            self._configure(*await complete_identity(self._git, forge, seen_by_agent))
+        self._configure(*await complete_identity(self._git, self._request, seen_by_agent))
         plain_words = await self._find_plain_words(base)
         if self._private:
             await self._private.drop_objects()

@@ -1,4 +1,4 @@
-"""The child process of `identities`, which asks the forge whose token a project has."""
+"""The child process of `account`, which asks the forge whose token a project has."""
 
 import asyncio
 import contextlib
