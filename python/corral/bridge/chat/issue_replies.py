@@ -96,7 +96,7 @@ def format_reply(outcome: Outcome, mentioned: Sequence[int], model: Model) -> st
     paragraphs = []
     for project, taken in outcome.taken.items():
         paragraphs.append("\n".join([f"Taken, in `{fit_code_span(project)}`:", *taken]))
-    lines = []
+    lines: list[str] = []
     for reason, names in outcome.refused.items():
         lines += (f"- {name}: {reason.removesuffix('.')}." for name in names)
     if mentioned:

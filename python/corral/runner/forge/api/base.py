@@ -153,7 +153,7 @@ class Forge(ABC):
             if error.is_temporary or error.wait_s:
                 raise
             names = []  # if the token is at fault, the next request says so
-        issues = {}
+        issues: dict[int, Issue] = {}
         for name in [name for name in names if is_same_label(name, label)] or [label]:
             issues |= {issue.number: issue for issue in await self._list_issues_by_label(name)}
         return list(issues.values())
