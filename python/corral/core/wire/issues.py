@@ -185,7 +185,7 @@ class LabelEvent:
     owner: Text = ""  # the project's `issue_owner`, if that is set
     handed_over_s: Time = 0
     # A renamed label can go and return with the same `id`. This differs each time that it is seen.
-    sighting: Id = ""
+    sighting: OptionalText = ""
 
 
 def encode_query(numbers: Sequence[int], project: str = "") -> str:
