@@ -56,6 +56,7 @@ ISSUE_PAUSED = register(
 )
 ISSUE_MOVE_WRITTEN = register("issues.move.written", "a task's move is not committed yet")
 ISSUE_MOVED = register("issues.move.committed", "a task has moved; its notice is not sent")
+ISSUE_SETBACK = register("issues.setback.committed", "a start did no work; its job has no result")
 ISSUE_END_WRITTEN = register("issues.end.written", "a task's end and summary are not committed yet")
 ISSUE_ENDED = register("issues.end.committed", "a task has ended; its summary is not sent")
 ISSUE_COMMAND_WRITTEN = register(

@@ -9,6 +9,7 @@ from typing import Final
 
 from corral.bridge.a2a.chunks import Joining, join_texts
 from corral.bridge.ports import Artifact, TaskView
+from corral.core.failures.kinds import Kind
 from corral.core.text import storable
 from corral.core.wire.a2a import WORK_ENDING
 from corral.core.wire.released_texts import find_reset_ms, says_nothing_ran
@@ -111,6 +112,14 @@ def read_failure(view: TaskView) -> Failure:
         nothing_ran=view.notice == NOT_STARTED_OUTCOME or says_nothing_ran(cause),
         resets_at_ms=find_reset_ms(cause),
     )
+
+
+def did_no_work(view: TaskView) -> bool:
+    """Whether nothing ran, or the model failed before any tool call. A crash proves neither."""
+    failure = read_failure(view)
+    if failure.actions or failure.made_progress or not view.notice or failure.kind == Kind.TASK_CAP:
+        return False
+    return view.notice == "agent_error" or failure.nothing_ran or bool(failure.resets_at_ms)
 
 
 def find_work_list(view: TaskView) -> str:

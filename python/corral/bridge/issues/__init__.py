@@ -6,10 +6,11 @@ A task is a row in `ledger.issue_tasks`, and gets a job only when its agent has 
                       for each issue, in the project that `placement` finds
        label_events   accepts a task by label, for the person and chat that `label_owners` finds
     2. scheduler      gives a waiting task its job
-    3. endings        settles a task that has no open job, and tells its owner
+    3. endings        settles a task that has no open job, and tells its owner (`chat_notices`)
+       pauses         makes tasks wait while their starts would do no work, by `pause_rules`
     4. pull_search    has the forge asked for a pull request that no result has named
 
 `fallback` moves waiting tasks to another agent. `terms` asks a runner for a chat's model and mode.
-`lists` words `!issues`. The job runs like any other, with the additions in `worker.issue_tasks` and
-`worker.issue_pauses`.
+`lists` words `!issues`. The job runs like any other, with the additions in `worker.issue_tasks`,
+`worker.issue_setbacks` and `worker.issue_pauses`.
 """

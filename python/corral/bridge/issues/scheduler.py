@@ -18,11 +18,7 @@ from corral.bridge.domain import Limits, Origin
 from corral.bridge.issues import endings
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_texts
-from corral.bridge.ledger.issue_tasks.issue_runs import (
-    BUDGET,
-    SQL,
-    read_load,
-)
+from corral.bridge.ledger.issue_tasks.issue_runs import SQL, read_load
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.unprompted import UnpromptedJob, Verdict
@@ -33,7 +29,6 @@ INTERVAL_S: Final = 1.0
 RUNNING_INTERVAL_S: Final = 0.25  # a process is idle from a task's end until the next pass
 PURGE_EVERY_S: Final = 3600.0
 CARD_TIMEOUT_S: Final = 2.0
-BUDGET_RETRY: Final = timedelta(seconds=30)
 QUEUE_RETRY: Final = timedelta(seconds=2)
 
 
@@ -69,7 +64,7 @@ class IssueScheduler:
         ghost = backlog["ghost"]
         if backlog["needs_settling"]:
             async with unprompted.open_locked(self.ledger) as connection:
-                await endings.settle_tasks(connection, ghost)
+                await endings.settle_tasks(connection, ghost, self.limits.budgets.time_zone)
                 crashpoint(crashpoints.ISSUE_END_WRITTEN)
             crashpoint(crashpoints.ISSUE_ENDED)
             self.noticed()
@@ -137,10 +132,9 @@ class IssueScheduler:
         now = datetime.now(UTC)
         if task.is_paused:
             _, reset = limits.day_of(now)
-            await connection.execute(SQL["extend_pause"], task.task_id, BUDGET_RETRY, reset)
+            await connection.execute(SQL["extend_pause"], task.task_id, endings.BUDGET_RETRY, reset)
         else:
-            note = limits.describe_reset(now)
-            await endings.hold_back(connection, task, BUDGET, BUDGET_RETRY, note)
+            await endings.wait_for_budget(connection, task, limits.describe_reset(now))
 
 
 def _build_job(task: IssueTask) -> UnpromptedJob:

@@ -5,12 +5,16 @@
 SELECT ghost, bool_or(has_running) AS has_running, bool_or(has_due) AS has_due,
        bool_or(needs_settling) AS needs_settling
   FROM (SELECT ghost, bool_or(state = 'running') AS has_running,
-               bool_or(state = 'waiting' AND due_at <= statement_timestamp()) AS has_due,
+               bool_or(state = 'waiting' AND due_at <= statement_timestamp()
+                       AND NOT bridge_is_held_by_pause(i)) AS has_due,
                bool_and(state = 'ended' AND NOT bridge_has_tasks_behind(moved_from, owner))
                OR bool_or(CASE state WHEN 'running' THEN NOT bridge_has_open_job(task_id)
                                      WHEN 'waiting' THEN coalesce(paused_at, accepted_at) < statement_timestamp() - $1::interval
+                                          OR wait_cause IS NULL AND bridge_pause_cause(i) IS NOT NULL
                                      ELSE false END) AS needs_settling
-          FROM bridge_issues WHERE NOT summarised GROUP BY ghost, room_id, owner) AS backlogs
+          FROM bridge_issues AS i WHERE NOT summarised GROUP BY ghost, room_id, owner
+        UNION ALL
+        SELECT ghost, false, false, bridge_has_pause_ended(p) FROM bridge_queue_pauses AS p) AS backlogs
  GROUP BY ghost;
 
 -- name: load
@@ -39,6 +43,7 @@ SELECT count(*) FILTER (WHERE NOT asks) AS working, count(*) FILTER (WHERE asks)
 
 -- name: next
 -- The task that agent $1 starts next. People take turns. With $2, its room must have no open job.
+-- In a pause, the one that has failed longest ago probes.
 -- A finished task is settled first, because what it has met may hold the others back.
 WITH turns AS (
     SELECT owner, count(*) FILTER (WHERE state = 'running') AS running, max(started_at) AS last_start
@@ -46,6 +51,7 @@ WITH turns AS (
 )
 SELECT i.* FROM bridge_issues AS i JOIN turns USING (owner)
  WHERE ghost = $1 AND state = 'waiting' AND NOT summarised AND due_at <= statement_timestamp()
+   AND NOT bridge_is_held_by_pause(i)
    AND NOT EXISTS (SELECT FROM bridge_issues AS other
                     WHERE other.ghost = $1 AND other.state = 'running' AND NOT other.summarised
                       AND NOT bridge_has_open_job(other.task_id))
@@ -54,7 +60,9 @@ SELECT i.* FROM bridge_issues AS i JOIN turns USING (owner)
                             WHERE d.terminal_at IS NULL AND d.retry_at IS NULL AND NOT d.held
                               AND d.wait_cause IS DISTINCT FROM 'behind_failure'
                               AND coalesce(d.moved_to, d.room_id) = i.room_id))
- ORDER BY running, last_start NULLS FIRST, seq LIMIT 1;
+ ORDER BY running, last_start NULLS FIRST,
+          CASE WHEN bridge_pause_cause(i) IS NOT NULL THEN last_failed_at END NULLS FIRST, seq
+ LIMIT 1;
 
 -- name: start
 -- Give task $1 the job $2. After a pause it keeps its name, under which the runner counts its cap.
@@ -62,7 +70,8 @@ WITH task AS (
     UPDATE bridge_issues
        SET state = 'running', job_id = CASE WHEN paused_at IS NULL THEN $2 ELSE job_id END,
            starts = starts + 1, started_at = statement_timestamp(),
-           wait_cause = NULL, obstacle = NULL, own_wait = NULL, own_wait_until = NULL
+           wait_cause = NULL, obstacle = NULL, own_wait = NULL, own_wait_until = NULL,
+           worked_at = NULL, setback = NULL
      WHERE task_id = $1 AND state = 'waiting'
     RETURNING job_id
 )
@@ -82,17 +91,16 @@ UPDATE bridge_issues SET due_at = statement_timestamp() + $2::interval, own_wait
  WHERE task_id = $1 AND state = 'waiting';
 
 -- name: hold_back
--- The waiting tasks that would meet the same cause $2 as task $1 are due again after $3.
-UPDATE bridge_issues AS i SET wait_cause = $2, due_at = statement_timestamp() + $3::interval
+-- The waiting tasks that would meet the same budget as task $1 are due again after $2.
+UPDATE bridge_issues AS i SET wait_cause = 'budget', due_at = statement_timestamp() + $2::interval
   FROM bridge_issues AS met
  WHERE met.task_id = $1 AND i.ghost = met.ghost AND i.state = 'waiting' AND NOT i.summarised
-   AND (i.room_id, i.owner) = (met.room_id, met.owner)
-   AND CASE WHEN $2 = 'budget' THEN i.by_label = met.by_label ELSE i.project = met.project END;
+   AND (i.room_id, i.owner) = (met.room_id, met.owner) AND i.by_label = met.by_label;
 
 -- name: offer_clone
 -- A task of agent $1 has ended, so its clone may be free.
-UPDATE bridge_issues SET due_at = statement_timestamp()
- WHERE ghost = $1 AND state = 'waiting' AND NOT summarised AND wait_cause = 'no_clone';
+UPDATE bridge_queue_pauses SET due_at = statement_timestamp()
+ WHERE ghost = $1 AND cause IN ('no_clone', 'clones_held');
 
 -- name: first_of_backlog
 -- The oldest task that the next summary for owner $3 in room $2 will have.

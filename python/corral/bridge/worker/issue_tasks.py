@@ -5,20 +5,24 @@ from datetime import timedelta
 from functools import partial
 from typing import Final
 
-from corral.bridge import ports
+from corral.bridge import crashpoints, ports
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason, State
-from corral.bridge.ledger.issue_tasks import issue_texts
+from corral.bridge.ledger.issue_tasks import issue_texts, queue_pauses
 from corral.bridge.ledger.issue_tasks.issue_runs import (
     OBSTACLE_PREFIX,
     PASSING_OBSTACLES,
+    ROLLED_BACK,
     SQL,
     read_load_ahead,
 )
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.jobs import Change
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
+from corral.bridge.worker import issue_setbacks
 from corral.bridge.worker.job.context import JobRun
+from corral.core import codec
+from corral.core.crashpoints import crashpoint
 from corral.core.wire.issues import Obstacle
 
 RETRY: Final = timedelta(seconds=1)
@@ -60,33 +64,46 @@ async def _wait_for_process(run: JobRun, processes: int) -> None:
         await run.postpone(RETRY, NO_PROCESS)
 
 
-async def record_pull(run: JobRun, view: ports.TaskView) -> None:
-    """Store the pull request and the model that any turn of a task's conversation names."""
-    if run.job.issue and view.facts.issue_model:
-        model = (run.job.issue, view.facts.issue_model)
-        await run.lease.read_with(lambda ledger: ledger.execute(SQL["record_model"], *model))
+async def record_progress(run: JobRun, view: ports.TaskView) -> None:
+    """Store that the task has done work, and the model and pull request that any turn names."""
+    job = run.job
+    if job.origin in ISSUE_ORIGINS and issue_setbacks.shows_work(job, view):
+        await _write_task(run, queue_pauses.SQL["record_work"])
+    if job.issue and view.facts.issue_model:
+        await _write_task(run, SQL["record_model"], view.facts.issue_model)
     result = view.facts.issue_result
-    if run.job.issue and result and result.pull_number:
-        values = (run.job.issue, result.pull_number, result.pull_url)
-        await run.lease.read_with(lambda ledger: ledger.execute(SQL["record_pull"], *values))
+    if job.issue and result and result.pull_number:
+        await _write_task(run, SQL["record_pull"], result.pull_number, result.pull_url)
+
+
+async def _write_task(run: JobRun, statement: str, *values: object) -> None:
+    await run.lease.read_with(lambda ledger: ledger.execute(statement, run.job.issue, *values))
 
 
 async def record_result(run: JobRun, view: ports.TaskView, together: Sequence[Change]) -> bool:
-    """Store the task's pull request. Return True after ending a job that has met an obstacle."""
-    await record_pull(run, view)
-    result = view.facts.issue_result
-    if result is None or result.obstacle is None:
-        return False
+    """Store the task's progress. Return True after ending a job that has done no work.
+
+    A setback is stored before the job ends. After a kill in between, the next worker repeats both.
+    """
+    await record_progress(run, view)
     if run.job.origin not in ISSUE_ORIGINS or view.state not in ports.TASK_ENDED:
         return False  # a person's reply gets the runner's own sentence
-    await commit_obstacle(run, result.obstacle, together, task_id=view.task_id)
+    result = view.facts.issue_result
+    obstacle: str | None = result.obstacle if result else None
+    if setback := issue_setbacks.find_setback(run.job, view):
+        await _write_task(run, queue_pauses.SQL["record_setback"], codec.encode(setback))
+        crashpoint(crashpoints.ISSUE_SETBACK)
+        obstacle = ROLLED_BACK
+    if obstacle is None:
+        return False
+    await commit_obstacle(run, obstacle, together, task_id=view.task_id)
     return True
 
 
 async def commit_obstacle(
     run: JobRun, obstacle: str, together: Sequence[Change] = (), task_id: str | None = None
 ) -> None:
-    """End a job that has called no model. Its code tells the scheduler what becomes of its task."""
+    """End a job that has done no work. Its code tells the scheduler what becomes of its task."""
     job = run.job
     code = OBSTACLE_PREFIX + obstacle
     commit = partial(run.commit_result, code=code, together=together, task_id=task_id)

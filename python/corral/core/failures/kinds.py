@@ -37,6 +37,7 @@ class Kind(StrEnum):
     EMPTY_RESPONSE = auto()
     TASK_CAP = auto()  # the task has cost its `task_cost_max`
     UNCOUNTED = auto()  # it has that cap, but its cost cannot be counted or stored
+    TASK_TERMS = auto()  # the agent lacks the model or the mode of an issue task's hand-over
     BUDGET = auto()  # the bridge has stopped it for a daily budget
     UNKNOWN = auto()
     REPEATED = auto()  # the same unknown error twice in one session
@@ -93,4 +94,4 @@ def find_cure(kind: str) -> Cure:
 
 def is_model_error(kind: str) -> bool:
     """Whether the kind says why the agent could not use its model."""
-    return kind not in ("", Kind.UNKNOWN, Kind.REPEATED, Kind.KILLED, *COST_STOPS)
+    return kind not in ("", Kind.UNKNOWN, Kind.REPEATED, Kind.KILLED, Kind.TASK_TERMS, *COST_STOPS)

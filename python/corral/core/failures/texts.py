@@ -57,6 +57,7 @@ CAUSES: Final = {
     Kind.EMPTY_RESPONSE: "its model returned nothing; retry, or choose another model with !model",
     Kind.TASK_CAP: "this task has reached its cost cap",
     Kind.UNCOUNTED: "this task has a cost cap, but its cost cannot be counted",
+    Kind.TASK_TERMS: "it lacks this task's model or mode",
     Kind.BUDGET: "a daily budget is used up",
     Kind.UNKNOWN: "the operator can see the cause",
     Kind.REPEATED: "it is the same error as last time; send {command} to start a new conversation",

@@ -153,9 +153,22 @@ class PauseCause(StrEnum):
         return self in (self.PROVIDER_DOWN, self.LIMIT, self.CREDIT, self.KEY)
 
     @property
+    def needs_person(self) -> bool:
+        """Whether it will not pass by itself."""
+        return self not in (self.NO_FORGE, self.NO_CLONE, self.PROVIDER_DOWN, self.LIMIT)
+
+    @property
     def is_projects(self) -> bool:
         """Whether the agent's other projects can go on."""
         return self in (self.NO_FORGE, self.TOKEN, self.CLONE_FAILED)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Holder:
+    """An issue whose task's clone has work, and so cannot make room."""
+
+    project: Text
+    number: PositiveNumber
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,6 +178,9 @@ class Result:
     obstacle: Annotated[Obstacle | None, lambda value: Obstacle(value) if value else None] = None
     pull_number: Number = 0  # of the pull request that the conversation has opened
     pull_url: Text = ""
+    cause: Id = ""  # a `PauseCause`, if the model was not called for a fault that tasks share
+    detail: Text = ""  # Corral's sentence on that cause, in Markdown
+    holders: tuple[Holder, ...] = ()  # if no clone is free
 
 
 class LabelKind(StrEnum):

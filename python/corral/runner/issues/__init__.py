@@ -2,6 +2,7 @@
 
     facts        what the forge says about an issue, and whether its task may start
     lookup_main  the child process that asks the forge
+    setbacks     the shared cause for which a start has failed
     tasks        the bridge's query, and a task's conversation and start
     texts        Corral's prompt and replies
 

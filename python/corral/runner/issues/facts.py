@@ -19,6 +19,7 @@ class IssueFacts(NamedTuple):
     error: str = ""  # why its state is unknown
     forge_time_s: int = 0  # when it was read, by the forge's clock
     changed_s: int = 0  # as that of an `Entry`
+    is_token_refused: bool = False  # that is the `error`
 
 
 def find_obstacle(assignment: Assignment, facts: IssueFacts, label: str) -> Obstacle | None:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Sequence
 from datetime import datetime
+from http import HTTPStatus
 from typing import Final
 
 from corral.core.text import storable
@@ -18,6 +19,7 @@ from corral.runner.forge.statuses import fact_readers
 from corral.runner.issues.facts import IssueFacts
 
 REQUESTS_MAX: Final = 4  # at a time
+_REFUSALS: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
 
 
 def main() -> None:
@@ -52,7 +54,9 @@ class _Lookup:
                 with convert_shape_errors(self._forge.route):
                     self.found[number] = await self._read_issue(number, branches)
         except ForgeError as error:
-            self.found[number] = IssueFacts(error=error.message)
+            self.found[number] = IssueFacts(
+                error=error.message, is_token_refused=error.status in _REFUSALS
+            )
 
     async def _read_issue(self, number: int, branches: Sequence[str]) -> IssueFacts:
         forge = self._forge
@@ -61,6 +65,7 @@ class _Lookup:
             shares_numbers = forge.route["kind"] != "gitlab"
             if shares_numbers and await forge.read_pull_state(number):
                 return IssueFacts(IssueState.PULL_REQUEST)
+            await forge.read_repository()  # to a token without access, every issue is missing
             return IssueFacts(IssueState.MISSING)
         title = storable(issue.title[:TEXT_MAX_CHARS])
         if issue.state != "open":

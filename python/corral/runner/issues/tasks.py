@@ -18,6 +18,7 @@ from corral.core.wire.issues import (
     IssueState,
     Obstacle,
     OtherProject,
+    PauseCause,
     Report,
     Result,
 )
@@ -46,10 +47,10 @@ _log = logs.get("cowboy.runner")
 
 
 class Start(NamedTuple):
-    """What to do with a request: send `prompt` to the agent, unless there is an `obstacle`."""
+    """What to do with a request: send `prompt` to the agent, unless there is a `refusal`."""
 
     prompt: bytes = b""
-    obstacle: Obstacle | None = None
+    refusal: RunResult | None = None
 
 
 class IssueTasks:
@@ -165,16 +166,17 @@ class IssueTasks:
                 is_retry = bool(record["task"]) and record["task"] == request.origin.task
                 repeated = instructions if is_retry else ""
                 return Start(os.fsencode(join_paragraphs(text, repeated)))
-        if obstacle := await self._find_obstacle(channel, assignment):
-            return Start(obstacle=obstacle)
+        found = await self._find_obstacle(channel, assignment)
+        if found.obstacle:
+            return Start(refusal=report_obstacle(found))
         channel.write_record(records.ISSUE, record | {"task": request.origin.task}, flush=True)
         return Start(os.fsencode(join_paragraphs(instructions, text)))
 
-    async def _find_obstacle(self, channel: Channel, assignment: Assignment) -> Obstacle | None:
+    async def _find_obstacle(self, channel: Channel, assignment: Assignment) -> Result:
         project = channel.read_record(records.PROJECT).get("name", "")
         route = self._plan.forges.get(project)
         if route is None or identify_repository(route) != assignment.repository:
-            return Obstacle.NO_PROJECT
+            return Result(obstacle=Obstacle.NO_PROJECT)
         own = _list_branches(channel)  # a task that begins again may have opened its pull request
         branches = self._map_branches(assignment.repository, assignment.number)
         others = {branch: home for branch, home in branches.items() if branch not in own}
@@ -183,7 +185,11 @@ class IssueTasks:
         obstacle = find_obstacle(assignment, facts, label)
         if obstacle is Obstacle.UNLABELLED:
             self._on_unlabelled(project, assignment.number)
-        return obstacle
+        if obstacle is not Obstacle.NO_FORGE:
+            return Result(obstacle=obstacle)
+        cause = PauseCause.TOKEN if facts.is_token_refused else PauseCause.NO_FORGE
+        detail = texts.format_unreadable(facts.error) if facts.error else ""
+        return Result(obstacle=obstacle, cause=cause, detail=detail)
 
     def _open_index(self, repository: str, number: int) -> RecordSet:
         """Return the holder of an issue's list of conversations. All sources share it."""
@@ -213,10 +219,10 @@ class IssueTasks:
         return found
 
 
-def report_obstacle(obstacle: Obstacle) -> RunResult:
+def report_obstacle(found: Result) -> RunResult:
     """Return the result of a task that has not started."""
-    text = texts.OBSTACLES[obstacle].encode()
-    facts = RunFacts(issue_result=Result(obstacle=obstacle))
+    text = texts.OBSTACLES[found.obstacle or Obstacle.NO_FORGE].encode()
+    facts = RunFacts(issue_result=found)
     return RunResult(RunOutcome.COMPLETED, text, "", went=True).with_facts(facts)
 
 

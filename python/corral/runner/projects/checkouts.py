@@ -21,10 +21,11 @@ from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.files import sync_folder
 from corral.core.text import sanitise_file_name
+from corral.core.wire.issues import Holder
 from corral.runner import crashpoints
 from corral.runner.network.plan import Egress
 from corral.runner.projects.clones.clone_paths import ClonePaths, parse_project
-from corral.runner.projects.clones.clone_requests import CloneRequest, NoRoomError, SourceError
+from corral.runner.projects.clones.clone_requests import CloneError, CloneRequest, NoRoomError
 from corral.runner.projects.clones.manifests import (
     Manifest,
     read_manifest,
@@ -58,6 +59,7 @@ BRANCH_MAX_CHARS = 200
 INSPECTIONS_MAX = 4  # at a time, for a listing
 KEEP_S = 60.0  # how long an untouched clone is assumed to still have its work
 REF_FOLDERS_MAX = 100
+FREE_MIN_BYTES = 256 * 1024  # below that, a clone has failed for a full disk
 
 _log = logs.get("cowboy.runner")
 
@@ -110,11 +112,9 @@ class Checkouts:
                 with self._places.reserve(request.checkout):
                     return await self._clone(request, entry or request.checkout)
             except CommandError as error:
+                has_space = _has_space(self.directory)  # while the unfinished clone is there
                 await self._remove_leftovers()
-                detail = "the project could not be cloned; ask the operator, who can see the cause"
-                if isinstance(error, SourceError):
-                    detail = f"the project could not be cloned: {error.reason}; ask the operator"
-                raise AgentError(RunOutcome.START_FAILED, detail, str(error)) from error
+                raise CloneError(error, has_space=has_space) from error
             except OSError:
                 await self._remove_leftovers()
                 raise
@@ -268,12 +268,20 @@ class Checkouts:
             )
             raise AgentError(RunOutcome.START_FAILED, detail, keep_error)
         if excess > 0:
-            detail = (
-                "all checkouts are in use or have work that the remote did not confirm; "
-                "finish some in other conversations, or ask the operator to run `corral clones` "
-                "or raise checkouts_max"
-            )
-            raise NoRoomError(RunOutcome.START_FAILED, detail, f"checkouts: {self.directory}")
+            raise self._explain_shortage(self._list_removable(is_for_issue=is_for_issue))
+
+    def _explain_shortage(self, entries: dict[Path, Path]) -> NoRoomError:
+        """`entries` are the clones that were to make room."""
+        holders = []
+        will_pass = self._places.count_taken() > len(self.paths.list_existing())  # a new clone
+        for checkout, entry in entries.items():
+            if self._is_busy(checkout):
+                will_pass = True
+            else:
+                issue = self._find_holder(entry).find_record(records.ISSUE)
+                if issue and issue.get("number"):
+                    holders.append(Holder(project=parse_project(entry), number=issue["number"]))
+        return NoRoomError(self.directory, tuple(holders), will_pass=will_pass)
 
     def _list_removable(self, *, is_for_issue: bool) -> dict[Path, Path]:
         """Return the clones that may make room with their entries, in the order of removal."""
@@ -411,6 +419,15 @@ class Checkouts:
 
     def _new_temporary_path(self) -> Path:
         return self.directory / f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}"
+
+
+def _has_space(directory: Path) -> bool:
+    """Git does not name the cause of every failed write."""
+    try:
+        usage = os.statvfs(directory)
+    except OSError:
+        return True
+    return not usage.f_blocks or usage.f_bavail * usage.f_frsize >= FREE_MIN_BYTES
 
 
 def _read_versions(checkout: Path) -> list[int]:

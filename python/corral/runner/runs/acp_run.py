@@ -19,7 +19,6 @@ from corral.core.crashpoints import crashpoint
 from corral.core.failures import texts
 from corral.core.failures.kinds import COST_STOPS, Kind, Leftover, RetryObstacle
 from corral.core.text import join_paragraphs
-from corral.core.wire import issues
 from corral.core.wire.decisions import FORM_SUFFIX
 from corral.core.wire.run_facts import RunFacts
 from corral.core.wire.status_facts import StatusFacts
@@ -36,7 +35,6 @@ from corral.runner.acp.questions.open_questions import Question
 from corral.runner.acp.session.selectors import MODEL
 from corral.runner.acp.session.task_terms import name_model
 from corral.runner.acp.source import AcpSource
-from corral.runner.projects.clones.clone_requests import NoRoomError
 from corral.runner.protocol.messages import (
     REPLY_OUTCOMES,
     PrepareRequest,
@@ -200,12 +198,11 @@ class AcpRun(BaseRun):
                 self._source.shutdown, is_sandboxed=conversation.connection.is_sandboxed
             )
             conversation.work.leave_mark(of_shutdown or obstacle)
-        if self._lacks_clone(conversation):
-            result = self._report_obstacle(issues.Obstacle.NO_CLONE)
-        elif missing := _find_missing_program(conversation.connection, result):
+        if missing := _find_missing_program(conversation.connection, result):
             result = notice(RunOutcome.START_FAILED, missing)
         elif result.outcome == RunOutcome.EXIT_NONZERO:
             result = self._explain_exit(conversation.connection)
+        result = self._add_shared_cause(conversation, result)
         stdout, stderr = self._collect_output(conversation)
         result = self._complete_result(conversation, result)
         work = join_paragraphs(texts.describe_leftovers(leftovers), result.work.decode())
@@ -394,23 +391,24 @@ class AcpRun(BaseRun):
             return notice(RunOutcome.START_FAILED, error.strerror or "")
         if start is None:
             return notice(RunOutcome.KILLED, self._note)
-        if start.obstacle:
-            return self._report_obstacle(start.obstacle)
+        if start.refusal:
+            self._is_from_corral = True
+            return start.refusal
         self.replace_prompt(start.prompt)
         return None
 
-    def _lacks_clone(self, conversation: Conversation) -> bool:
-        """Whether an issue task could not start, because it found no room for its clone."""
+    def _add_shared_cause(self, conversation: Conversation, result: RunResult) -> RunResult:
+        """Say why an issue task could not start, if other tasks would fail likewise."""
         assignment = self._request.origin.issue
-        if assignment is None or not assignment.starts or self.ending:
-            return False
-        return isinstance(conversation.current.result, NoRoomError)
+        if assignment is None or not assignment.starts or self.ending or self._is_answer:
+            return result
+        if result.outcome != RunOutcome.START_FAILED:
+            return result
+        from corral.runner.issues.setbacks import add_cause
 
-    def _report_obstacle(self, obstacle: issues.Obstacle) -> RunResult:
-        from corral.runner.issues.tasks import report_obstacle
-
-        self._is_from_corral = True
-        return report_obstacle(obstacle)
+        result = add_cause(result, conversation.current.result)
+        self._is_from_corral = result.outcome == RunOutcome.COMPLETED
+        return result
 
     async def _consult_follower(self, conversation: Conversation) -> RunResult | None:
         """Return a result if a follow-up has nothing to do."""

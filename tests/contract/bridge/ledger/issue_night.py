@@ -48,6 +48,8 @@ DEATHS = (
 SETTINGS = {"concurrency": 4, "scout": {"idempotent": True}}
 DUE = """UPDATE bridge_issues SET due_at = now()
           WHERE state = 'waiting' AND (SELECT true FROM bridge_intake FOR UPDATE)"""
+PAUSES_DUE = """UPDATE bridge_queue_pauses SET due_at = now()
+                 WHERE (SELECT true FROM bridge_intake FOR UPDATE)"""
 OPEN = """SELECT jsonb_strip_nulls(to_jsonb(i))::text FROM bridge_issues AS i WHERE NOT summarised
           UNION ALL SELECT jsonb_strip_nulls(to_jsonb(d))::text FROM bridge_delegations AS d
                      WHERE terminal_at IS NULL
@@ -327,6 +329,7 @@ class Night:
         """End the long runs, and let the tasks that wait for a clone or a budget try again."""
         self.chat.agent.finish()
         await self.chat.ledger.execute(DUE)
+        await self.chat.ledger.execute(PAUSES_DUE)
 
 
 async def find_violations(night):

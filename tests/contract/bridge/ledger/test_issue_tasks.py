@@ -29,7 +29,9 @@ pytestmark = pytest.mark.suite("ci")
 quick = pytest.mark.suite("quick")
 SETTINGS = {"order": "conversation", "concurrency": 8}
 SUMMARISED = "SELECT bool_and(summarised) FROM bridge_issues"
-DUE = "UPDATE bridge_issues SET due_at = now() WHERE (SELECT true FROM bridge_intake FOR UPDATE)"
+DUE = """WITH locked AS (SELECT true FROM bridge_intake FOR UPDATE),
+              paused AS (UPDATE bridge_queue_pauses SET due_at = now() WHERE (TABLE locked))
+         UPDATE bridge_issues SET due_at = now() WHERE (TABLE locked)"""
 FOREVER = "task inf done"
 
 
@@ -311,12 +313,12 @@ async def test_without_a_clone_tasks_wait_with_one_notice(chat, backlog):
     await chat.wait_for_row(waiting, 1)
     await chat.ledger.execute(DUE)
     await chat.wait_for_row(waiting, 2)
-    await backlog.see_started(1, 1)
+    await backlog.see_started(1, 2)
     backlog.scripts = {}
     await chat.ledger.execute(DUE)
     await backlog.settle()
-    assert backlog.numbers == [1, 1, 1, 2, 3]
-    assert len({sent.context_id for sent in backlog.sent[:3]}) == 1
+    assert backlog.numbers == [1, 2, 3, 1, 2]
+    assert len({sent.context_id for sent in backlog.sent}) == 3
     wait, *results, _summary = backlog.list_posts()
     assert "no clone is free" in wait["body"]
     assert len(results) == 3
@@ -354,7 +356,7 @@ async def test_a_task_needs_its_owner_and_an_agent_that_takes_issues(chat, backl
 
 
 async def test_retries_continue_the_task_in_its_conversation(chat, backlog):
-    backlog.scripts = {1: "fail limit,timeout,ok"}
+    backlog.scripts = {1: "fail progress,timeout,ok"}
     await chat.start(**SETTINGS)
     await backlog.accept(1, instructions="Be brief.")
     await make_due(chat)
@@ -424,7 +426,7 @@ async def test_a_task_that_an_older_bridge_drops_starts_after_the_upgrade(chat, 
 
 
 async def test_a_stop_reaches_a_task_between_two_starts(chat, backlog, monkeypatch):
-    async def skip(_connection, _ghost):
+    async def skip(*_arguments):
         pass
 
     backlog.scripts = {1: Obstacle.NO_CLONE}

@@ -4,7 +4,7 @@ import pytest
 
 from corral.core.wire import issue_pulls, issues, run_facts
 from corral.core.wire.chats import Chat as Origin
-from corral.core.wire.issues import Assignment, IssueState, Obstacle
+from corral.core.wire.issues import Assignment, IssueState, Obstacle, PauseCause
 from corral.core.wire.steering import STEER_ID
 from corral.local.servers.wait import until_true
 from corral.runner.forge.conversations import read_home
@@ -15,7 +15,7 @@ from corral.runner.protocol.messages import QUESTIONS_OPEN
 from corral.runner.protocol.names import session_id
 from corral.runner.storage.directories import Channel
 from tests.contract.agents import create_repository
-from tests.harness.forge.mock_server import MockPull
+from tests.harness.forge.mock_server import MockPull, Response
 from tests.harness.forge.mocks import ForgejoMock
 from tests.unit.runner.runner_host import AGENT
 from tests.unit.runner.turns import test_handoff
@@ -212,7 +212,24 @@ async def test_a_runner_reports_unknown_writers_before_any_label(runner, clock, 
 async def test_a_refused_token_starts_nothing(backlog, mock):
     mock.token = "replaced"
     assert (await backlog.ask(1)).refusal.startswith("The issues could not be read")
-    assert await backlog.find_obstacle(1) is Obstacle.NO_FORGE
+    _, facts = await backlog.send(1, "show cwd")
+    assert (facts.obstacle, facts.cause) == (Obstacle.NO_FORGE, PauseCause.TOKEN)
+    assert "has expired or is invalid" in facts.detail
+
+
+async def test_a_token_without_access_does_not_make_an_issue_look_closed(backlog, mock):
+    mock.repository = "another/name"
+    _, facts = await backlog.send(1, "show cwd")
+    assert (facts.obstacle, facts.cause) == (Obstacle.NO_FORGE, PauseCause.TOKEN)
+
+
+async def test_a_task_does_not_start_from_a_base_that_could_not_be_fetched(backlog, mock):
+    mock._serve_git = lambda *_arguments: Response(502, b"Bad Gateway")
+    assignment = Assignment(project="shop", number=1, starts=True, repository=backlog.repository)
+    result = await backlog.runner.run("Do it.", **message("ada", session="one", issue=assignment))
+    facts = run_facts.read(result.facts).issue_result
+    assert (result.outcome, facts.cause) == ("start_failed", PauseCause.NO_FORGE)
+    assert facts.detail.startswith("Its base could not be fetched")
 
 
 async def test_a_task_pushes_only_its_own_branches(backlog, mock):
@@ -303,7 +320,9 @@ async def test_a_task_leaves_the_last_clone_and_those_of_chats(backlog):
     await backlog.restart(checkouts_max=3)
     chats = await backlog.say("show cwd")
     await backlog.send(1, "sh echo draft >unfinished")
-    assert await backlog.find_obstacle(2) is Obstacle.NO_CLONE
+    _, facts = await backlog.send(2, "show cwd")
+    assert (facts.obstacle, facts.cause) == (Obstacle.NO_CLONE, PauseCause.CLONES_HELD)
+    assert facts.holders == (issues.Holder(project="shop", number=1),)
     await backlog.send(1, "sh rm unfinished", starts=False, task="reply")
     assert await backlog.find_obstacle(2) is None
     assert await backlog.say("show cwd") == chats

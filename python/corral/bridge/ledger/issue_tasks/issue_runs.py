@@ -9,7 +9,10 @@ from corral.core.wire.issues import Obstacle
 
 SQL: Final = load_sql("corral.bridge", "sql/issue_runs.sql")
 BUDGET: Final = "budget"  # the one obstacle that the bridge finds itself
-PASSING_OBSTACLES: Final = (BUDGET, Obstacle.NO_CLONE, Obstacle.NO_FORGE)  # the task waits again
+# A start that did no work, or that an older bridge has dropped. Every release repeats it.
+ROLLED_BACK: Final = "rolled_back"
+# The task waits again. Only an older bridge ends a job with the last two.
+PASSING_OBSTACLES: Final = (BUDGET, ROLLED_BACK, Obstacle.NO_CLONE, Obstacle.NO_FORGE)
 OBSTACLE_PREFIX: Final = "issue_"  # in the `error_code` of a job that has met one
 
 

@@ -9,6 +9,7 @@ from corral.bridge.budgets import format_time
 from corral.bridge.domain import Reason
 from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET
 from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
+from corral.bridge.ledger.issue_tasks.pause_texts import CAUSES
 from corral.bridge.ledger.issue_tasks.pull_checks import (
     UNKNOWN_OUTCOMES,
     PullCheck,
@@ -35,6 +36,7 @@ _OBSTACLES: Final[Mapping[str, str]] = {
     Obstacle.NO_PROJECT: "the agent no longer has this repository as a project with a token",
     Ending.WITHDRAWN: "its label was removed",
     Ending.EXPIRED: "it has waited for a week",
+    Ending.KEPT_FAILING: "it kept failing while other tasks worked",
 }
 _ENDINGS: Final[Mapping[str, str]] = {
     Ending.STOPPED: "stopped",
@@ -52,11 +54,8 @@ _ENDINGS: Final[Mapping[str, str]] = {
     Reason.CALL_UNCERTAIN: "its outcome is unknown",
     Reason.MAY_HAVE_RUN: "its outcome is unknown",
 }
-_WAITS: Final[Mapping[str, str]] = {
-    BUDGET: "a daily budget is used up",
-    Obstacle.NO_CLONE: "no clone is free",
-    Obstacle.NO_FORGE: "the forge does not respond",
-}
+_NO_BUDGET: Final = "a daily budget is used up"
+_WAITS: Final[Mapping[str, str]] = {BUDGET: _NO_BUDGET, **CAUSES}
 
 
 def format_prompt(task: IssueTask, *, is_retry: bool) -> str:
@@ -109,15 +108,15 @@ def describe_outcome(task: IssueTask) -> str:
 def describe_wait(task: IssueTask, now: datetime, time_zone: str = "UTC") -> str:
     until = task.own_wait_until
     if task.is_paused and until and until > now:
-        return f"paused until {format_time(until, time_zone)}, because {_WAITS[BUDGET]}"
-    if task.is_paused:
-        return "paused, and waits for its turn to go on"
+        return f"paused until {format_time(until, time_zone)}, because {_NO_BUDGET}"
     cause = _WAITS.get(task.wait_cause or "")
+    if task.is_paused and task.wait_cause not in CAUSES:
+        return "paused, and waits for its turn to go on"
     return f"waits, because {cause}" if cause else "waits for its turn"
 
 
-def format_wait(cause: str, note: str = "") -> str:
-    reason = f"Your issue tasks wait, because {_WAITS[cause]}. {note}".rstrip()
+def format_budget_wait(note: str) -> str:
+    reason = f"Your issue tasks wait, because {_NO_BUDGET}. {note}".rstrip()
     return f"{reason} They start by themselves, for up to a week. `!stop all` ends them."
 
 

@@ -5,9 +5,9 @@
                 │  └────────┘         └─▶ running, by a person's `!retry`
                 └─▶ ended: stopped, withdrawn or expired
 
-`issues.scheduler` starts a task, and ends it once it has no open job. One that has found no clone,
-no forge or no budget waits again. So does one whose turn a budget has stopped: it is *paused*, and
-its next start continues its conversation. An agent has at most one open task for an issue.
+`issues.scheduler` starts a task, and ends it once it has no open job. One whose start has done no
+work waits again. So does one whose turn a budget has stopped: it is *paused*, and its next start
+continues its conversation. An agent has at most one open task for an issue.
 
 A change of state needs the intake lock (`unprompted.open_locked`), which orders stops and starts.
 """
@@ -41,6 +41,7 @@ class Ending(StrEnum):
     STOPPED = "stopped"
     WITHDRAWN = "withdrawn"  # its label was removed while it waited
     EXPIRED = "expired"  # it has waited for a week
+    KEPT_FAILING = "kept_failing"  # its starts have failed while other tasks worked
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +82,8 @@ class IssueTask:
     own_wait: str | None
     own_wait_until: datetime | None
     paused_at: datetime | None
+    last_cause: str | None
+    strikes: int
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> IssueTask:

@@ -11,6 +11,7 @@ from corral.bridge.chat import retry_policy
 from corral.bridge.chat.retry_policy import Event, GiveUp
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Origin, Reason
+from corral.bridge.ledger.issue_tasks import queue_pauses
 from corral.bridge.ledger.queue import automatic_retries, dependents
 from corral.bridge.worker.job.context import JobRun
 from corral.core.chat.grammar import Kind
@@ -118,7 +119,11 @@ async def _describe_wait(run: JobRun, cause: Event, due_at: datetime | None) -> 
 
 async def is_probing(run: JobRun) -> bool:
     """Whether the job may only find that an outage goes on, and so must not claim work yet."""
-    follows_outage = Event.OUTAGE in run.job.retry_history[-1:]
+    job = run.job
+    follows_outage = Event.OUTAGE in job.retry_history[-1:]
+    if job.starts_issue:
+        is_probe = queue_pauses.SQL["is_probing"]
+        follows_outage = await run.lease.read_with(lambda rows: rows.fetchval(is_probe, job.issue))
     return follows_outage and await run.lease.read_age_s() < PROBE_S
 
 

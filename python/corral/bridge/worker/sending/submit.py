@@ -281,7 +281,7 @@ async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> 
     """Commit the task's question, with `note` appended, and wait for input."""
     await automatic_retries.record_facts(run, view)
     await run.lease.record_cost(view)
-    await issue_tasks.record_pull(run, view)
+    await issue_tasks.record_progress(run, view)
     controls = await run.lease.read_controls()
     # The answer needs a slot too.
     fits = domain.control_fits(ControlKind.QUESTION, len(controls) + 1, run.policy.limits)
@@ -371,7 +371,7 @@ async def _describe_failure(
         changes += [failure_facts(failure), _explain_failure(view)]
     else:
         return Reason.TASK_FAILED, text, [_explain_failure(view)]
-    plan = await automatic_retries.plan_retry(run, view, did_no_work=_did_no_work(view))
+    plan = await automatic_retries.plan_retry(run, view, did_no_work=content.did_no_work(view))
     if isinstance(plan, automatic_retries.Retry):
         text = join_paragraphs(plan.notice, failure.pushes)
         return reason, text, [*changes, planned_retry(plan.due_at, plan.history)]
@@ -393,16 +393,8 @@ def _explain_failure(view: ports.TaskView) -> Change:
         first_line, _, _ = view.text.strip().partition("\n")
         cause = without_control(first_line[:CAUSE_MAX_CHARS]) or view.notice
     return failure_details(
-        cause, retryable=has_failed or not view.notice, is_early=_did_no_work(view)
+        cause, retryable=has_failed or not view.notice, is_early=content.did_no_work(view)
     )
-
-
-def _did_no_work(view: ports.TaskView) -> bool:
-    """Whether nothing ran, or the model failed before any tool call. A crash proves neither."""
-    failure = content.read_failure(view)
-    if failure.actions or failure.made_progress or not view.notice or failure.kind == Kind.TASK_CAP:
-        return False
-    return view.notice == "agent_error" or failure.nothing_ran or bool(failure.resets_at_ms)
 
 
 async def _recover_call(run: JobRun, code: str) -> None:

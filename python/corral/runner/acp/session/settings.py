@@ -6,8 +6,10 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.crashpoints import crashpoint
+from corral.core.failures.kinds import Kind
 from corral.core.wire.costs import TaskCost
 from corral.core.wire.issues import Assignment
+from corral.core.wire.status_facts import Failure
 from corral.runner import crashpoints
 from corral.runner.acp.session import task_terms
 from corral.runner.acp.session.mode_locks import ModeLocks
@@ -25,6 +27,7 @@ from corral.runner.vendors.default import Freedom, Vendor
 
 COST_MAX_MICROS = 10**15
 _REPORTED_FALLBACK = "reported_fallback"  # in `choices`
+_UNMET_TERMS = Failure(kind=Kind.TASK_TERMS)  # a reason of the task's own, so it does not wait
 _HAND_OVER = "hand_over"  # likewise: the one whose model an issue task has taken
 _INITIAL_MODEL = "initial_model"  # likewise: the model that the task had before the first one
 
@@ -144,7 +147,7 @@ class SessionSettings:
         offered = [choice.value for choice in self.selectors[MODE].choices]
         if mode := task_terms.find_mode_within(self._mode_limit, offered, self._get_vendor()):
             return mode
-        raise AgentError(RunOutcome.START_FAILED, task_terms.NO_MODE)
+        raise AgentError(RunOutcome.START_FAILED, task_terms.NO_MODE, failure=_UNMET_TERMS)
 
     async def take_task_model(self, assignment: Assignment) -> None:
         """Select an issue task's model, once for each hand-over. No other model stands in for it.
@@ -166,7 +169,9 @@ class SessionSettings:
             if any(choice.value == wanted for choice in selector.choices):
                 raise
             cause = f"it no longer offers the model {wanted}; use `!model`, and then `!issue` again"
-            raise AgentError(RunOutcome.START_FAILED, cause, error.diagnosis) from error
+            raise AgentError(
+                RunOutcome.START_FAILED, cause, error.diagnosis, _UNMET_TERMS
+            ) from error
         self._choices.pop(MODEL, None)
         if assignment.model:
             self._choices[MODEL] = assignment.model

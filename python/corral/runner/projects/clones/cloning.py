@@ -107,6 +107,9 @@ class _Builder:
             target = await self._start_published(base)
         else:
             target = await self._start_local(base)
+        if self._request.is_for_issue and (error := self._clone.unfetched.get(self._server)):
+            # Nobody would read a warning before the work is done on an old base.
+            raise SourceError(f"its base could not be fetched: {error}", is_outage=error.is_outage)
         await self._copy_safeguards()
         self._describe_ignored()
         await self._describe_absent()

@@ -47,12 +47,14 @@ _DEFAULT_BRANCH = re.compile(r"ref: refs/heads/([^\s:*]+)\tHEAD\n")
 _LISTED_REF = re.compile(r"(?m)^([0-9a-f]+)\t(refs/[^ \n]+)$")
 _NO_BRANCH = "couldn't find remote ref"
 _TIMED_OUT = "it took too long"
+_UNREACHABLE = "the remote is unreachable or unreadable"
 _CAUSES = {
     "Host key verification failed": "the server's host key is unknown or has changed",
     r"Permission denied \(|Authentication failed|could not read (Username|Password)": (
         "no login works without a prompt"
     ),
     "transport '.*' not allowed": "its protocol is not allowed",
+    "No space left on device|Disk quota exceeded": "the disk is full",
 }
 
 _Attempt = Callable[[], Awaitable[str]]
@@ -60,6 +62,10 @@ _Attempt = Callable[[], Awaitable[str]]
 
 class FetchError(Exception):
     """The message is a cause that the sender may see. Git's own words may contain a secret."""
+
+    @property
+    def is_outage(self) -> bool:
+        return str(self) in (_TIMED_OUT, _UNREACHABLE)
 
 
 class FreshClone(History):
@@ -73,6 +79,7 @@ class FreshClone(History):
         self._source = source
         self.directory = directory
         self._failures: dict[str, str] = {}  # of remotes that gave no listing, so none waits twice
+        self.unfetched: dict[str, FetchError] = {}  # by remote
 
     async def run(
         self,
@@ -141,7 +148,13 @@ class FreshClone(History):
 
         outside = partial(self.run, *arguments, login=login)
         confined = partial(self._fetch_confined, arguments, ref)
-        return await self._try_logins(address, partial(fetch, outside), partial(fetch, confined))
+        try:
+            return await self._try_logins(
+                address, partial(fetch, outside), partial(fetch, confined)
+            )
+        except FetchError as error:
+            self.unfetched[remote] = error
+            raise
 
     async def read_default_branch(self, remote: str) -> str:
         """Return its name, or nothing if the remote names none. Raises `FetchError`."""
@@ -165,6 +178,7 @@ class FreshClone(History):
             return await self._try_logins(remote, outside, list_confined)
         except FetchError as error:
             self._failures[remote] = str(error)
+            self.unfetched[remote] = error
             raise
 
     async def _try_logins(self, address: str, outside: _Attempt, confined: _Attempt) -> str:
@@ -190,7 +204,7 @@ class FreshClone(History):
                 if _NO_BRANCH in str(error):
                     return ""
                 cause = _find_cause(str(error)) or cause
-        raise FetchError(cause or "the remote is unreachable or unreadable")
+        raise FetchError(cause or _UNREACHABLE)
 
     def remove_locks(self) -> None:
         """Remove what a killed git has left."""
