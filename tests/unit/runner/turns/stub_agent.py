@@ -23,6 +23,7 @@ Each line of a prompt is one step:
     enter MODE       change the mode unasked
     show KEY         reply with `mode`, `cwd`, `sessionId`, `prompt` or `mcpServers`
     error TEXT       end the prompt with an error
+    outage PATH      while the file exists, do no step, and end with its text as the error
     end              end the prompt, so that the next steps are late output
     /silent          do nothing, as some commands do
     pause            wait until the test resumes the agent, as after `end`
@@ -232,6 +233,15 @@ def take_planned_steps():
         return file.read().splitlines()
 
 
+def read_outage(steps):
+    for step in steps:
+        path = step.removeprefix("outage ")
+        if path != step and os.path.exists(path):  # noqa: PTH110
+            with open(path) as file:  # noqa: PTH123
+                return [f"error {file.read()}"]
+    return []
+
+
 def list_options():
     choices = {"model": ("large", "small"), "mode": ("default", "plan", "acceptEdits", "auto")}
     return [
@@ -301,6 +311,7 @@ def handle(request):  # noqa: PLR0912  a branch for each method
             session["prompt"] = params["prompt"]
             steps = [block["text"] for block in params["prompt"] if "text" in block][-1].split("\n")
             steps = take_planned_steps() or steps
+            steps = read_outage(steps) or steps
             if name:
                 extend_history(f"{steps[0]}\n")
             if steps[0].startswith(("sh ", "at-exit ", "enter ", "steer ", "end")):

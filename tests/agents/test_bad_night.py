@@ -1,0 +1,110 @@
+"""Eight issues of a real Gitea outlast four shared faults in a row, with kills during each."""
+
+import contextlib
+import os
+from urllib.parse import urlsplit
+
+import pytest
+
+from corral.bridge import crashpoints
+from corral.bridge.ledger.database import Target, connection
+from corral.local.servers.postgres import PostgresServer, choose_postgres
+from corral.local.servers.wait import until_async, until_true
+from corral.runner.crashpoints import CLONING
+from tests.agents.test_backlog import WORK, ask
+from tests.agents.test_forge import gitea, read_post, shop
+from tests.agents.test_isolation import lab
+from tests.agents.test_overnight import WAIT_S, Night, kill_everything
+from tests.agents.test_private_home import run_script
+from tests.contract.bridge.ledger.test_issue_tasks import DUE
+from tests.contract.conftest import reachable
+from tests.contract.local.test_account import BOT, accept_chat, alice, bot, server
+from tests.harness.agents.lab import write
+from tests.harness.bridge.nio_person import shown
+from tests.harness.forge.gitea import OWNER
+
+__all__ = ["alice", "bot", "gitea", "lab", "reachable", "server", "shop"]
+pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(1200)]
+ISSUES = range(1, 9)
+NOTICES = {  # and whether each rings
+    "the agent's disk is full": True,
+    "the forge refuses the project's token": True,
+    "the forge does not respond": False,
+    "the model's rate or usage limit is reached": False,
+}
+DISK, TOKEN, OUTAGE, LIMIT = NOTICES
+IS_QUIET = "SELECT bool_and(state = 'waiting') FROM bridge_issues"
+
+
+async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
+    async def query(statement):
+        postgres = shop.base / "pg"
+        dsn = PostgresServer(postgres, choose_postgres(postgres)).dsn("bridge")
+        async with connection(Target(dsn)) as ledger:
+            return await ledger.fetchval(statement)
+
+    async def probe():
+        await until_async(lambda: query(IS_QUIET), WAIT_S, "the end of each try")
+        await query(DUE)
+
+    async def kill_in_probe(point):
+        """Kill every process when a try reaches that point. Return the new `corral up`."""
+        trap = lab.home / point
+        trap.touch()
+        await probe()
+        await until_true(lambda: not trap.exists(), WAIT_S, point)
+        kill_everything(up.pid)
+        return stack.enter_context(shop.shell.up(f"--dir={shop.base}"))
+
+    for number in ISSUES:
+        shop.forge.add_issue(f"Part {number}", "The shop needs it.", OWNER)
+    limit = lab.home / "provider/limit"
+    write(limit, "API Error: 429 rate_limit_error")
+    options = [*shop.prepare_stub(), f"--sandbox-readable={limit.parent}"]
+    clones = shop.base / "clones"
+    run_script(lab, f"mkdir -p {clones}")
+    owner = clones.stat().st_uid
+    mount = f"mount -n -t tmpfs -o size=16m,mode=700,uid={owner} tmpfs {clones}"
+    run_script(lab, f"{mount}; head -c 16330k /dev/zero >{clones}/filler", user=())
+    relay = lab.root / f"{urlsplit(gitea.url).port}.sock"
+
+    with contextlib.ExitStack() as stack:
+        up = stack.enter_context(shop.shell.up(*options))
+        night = Night(alice, await accept_chat(alice), shop.base)
+        await alice.say(night.room, f"!issue {' '.join(map(str, ISSUES))}: {WORK}\noutage {limit}")
+        await read_post(night, DISK)
+
+        for token in gitea.call("GET", f"/users/{OWNER}/tokens"):
+            if shop.token.endswith(token["token_last_eight"]):
+                await until_async(lambda: query(IS_QUIET), WAIT_S, "the first tries")
+                gitea.call("DELETE", f"/users/{OWNER}/tokens/{token['id']}")
+        run_script(lab, f"rm {clones}/filler", user=())
+        up = await kill_in_probe(crashpoints.ISSUE_SETBACK)
+        await read_post(night, TOKEN)
+
+        await until_async(lambda: query(IS_QUIET), WAIT_S, "the last try")
+        relay.rename(relay.with_suffix(".off"))
+        write(lab.home / "token", f"GH_TOKEN={gitea.create_token()}\n")
+        up = await kill_in_probe(crashpoints.ISSUE_END_WRITTEN)
+        await read_post(night, OUTAGE)
+
+        relay.with_suffix(".off").rename(relay)
+        up = await kill_in_probe(CLONING)
+        await read_post(night, LIMIT)
+        overview = await ask(night, "!issues", "Issue tasks:")
+        assert overview.count(f"waits, because {LIMIT}") >= len(ISSUES) - 1
+
+        limit.unlink()
+        await probe()
+        for number in ISSUES:
+            await read_post(night, f"Issue {number}: Corral gives you")
+        await read_post(night, "All 8 issue tasks have ended, 8 with a pull request.")
+
+    pulls = shop.list_pulls()
+    assert len({pull["head"]["label"] for pull in pulls}) == len(pulls) == len(ISSUES)
+    messages = [shown(one) for one in alice.messages(night.room, BOT)]
+    notices = [one for one in messages if one["body"].startswith("Your issue tasks")]
+    for notice, (cause, rings) in zip(notices, NOTICES.items(), strict=True):
+        assert cause in notice["body"]
+        assert bool(notice.get("m.mentions", {}).get("user_ids")) is rings
+    assert not [post for post in night.list_posts() if "!retry" in post or "interrupted" in post]
