@@ -36,6 +36,35 @@ DISK, TOKEN, OUTAGE, LIMIT = NOTICES
 IS_QUIET = "SELECT bool_and(state = 'waiting') FROM bridge_issues"
 
 
+def fill_disk(lab, shop):
+    """Put the clones on a small file system that has no room for one. Return the file to delete."""
+    (channels,) = shop.base.glob("agents/**/channels")
+    clones = channels / "checkouts-scout"
+    run_script(lab, f"mkdir -p {clones}")
+    options = f"size=16m,mode=700,uid={clones.stat().st_uid}"
+    filler = clones / "filler"
+    mount = f"mount -n -t tmpfs -o {options} tmpfs {clones}"
+    run_script(lab, f"{mount}; head -c 16330k /dev/zero >{filler}", user=())
+    return filler
+
+
+def revoke_token(gitea, token):
+    tokens = gitea.call("GET", f"/users/{OWNER}/tokens")
+    (found,) = (one for one in tokens if token.endswith(one["token_last_eight"]))
+    gitea.call("DELETE", f"/users/{OWNER}/tokens/{found['id']}")
+
+
+def check_outcome(shop, night):
+    pulls = shop.list_pulls()
+    assert len({pull["head"]["label"] for pull in pulls}) == len(pulls) == len(ISSUES)
+    messages = [shown(one) for one in night.person.messages(night.room, BOT)]
+    notices = [one for one in messages if one["body"].startswith("Your issue tasks")]
+    for notice, (cause, rings) in zip(notices, NOTICES.items(), strict=True):
+        assert cause in notice["body"]
+        assert bool(notice.get("m.mentions", {}).get("user_ids")) is rings
+    assert not [post for post in night.list_posts() if "!retry" in post or "interrupted" in post]
+
+
 async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
     async def query(statement):
         postgres = shop.base / "pg"
@@ -61,24 +90,18 @@ async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
     limit = lab.home / "provider/limit"
     write(limit, "API Error: 429 rate_limit_error")
     options = [*shop.prepare_stub(), f"--sandbox-readable={limit.parent}"]
-    clones = shop.base / "clones"
-    run_script(lab, f"mkdir -p {clones}")
-    owner = clones.stat().st_uid
-    mount = f"mount -n -t tmpfs -o size=16m,mode=700,uid={owner} tmpfs {clones}"
-    run_script(lab, f"{mount}; head -c 16330k /dev/zero >{clones}/filler", user=())
     relay = lab.root / f"{urlsplit(gitea.url).port}.sock"
 
     with contextlib.ExitStack() as stack:
         up = stack.enter_context(shop.shell.up(*options))
         night = Night(alice, await accept_chat(alice), shop.base)
+        filler = fill_disk(lab, shop)
         await alice.say(night.room, f"!issue {' '.join(map(str, ISSUES))}: {WORK}\noutage {limit}")
         await read_post(night, DISK)
 
-        for token in gitea.call("GET", f"/users/{OWNER}/tokens"):
-            if shop.token.endswith(token["token_last_eight"]):
-                await until_async(lambda: query(IS_QUIET), WAIT_S, "the first tries")
-                gitea.call("DELETE", f"/users/{OWNER}/tokens/{token['id']}")
-        run_script(lab, f"rm {clones}/filler", user=())
+        await until_async(lambda: query(IS_QUIET), WAIT_S, "the first tries")
+        revoke_token(gitea, shop.token)
+        run_script(lab, f"rm {filler}", user=())
         up = await kill_in_probe(crashpoints.ISSUE_SETBACK)
         await read_post(night, TOKEN)
 
@@ -100,11 +123,4 @@ async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
             await read_post(night, f"Issue {number}: Corral gives you")
         await read_post(night, "All 8 issue tasks have ended, 8 with a pull request.")
 
-    pulls = shop.list_pulls()
-    assert len({pull["head"]["label"] for pull in pulls}) == len(pulls) == len(ISSUES)
-    messages = [shown(one) for one in alice.messages(night.room, BOT)]
-    notices = [one for one in messages if one["body"].startswith("Your issue tasks")]
-    for notice, (cause, rings) in zip(notices, NOTICES.items(), strict=True):
-        assert cause in notice["body"]
-        assert bool(notice.get("m.mentions", {}).get("user_ids")) is rings
-    assert not [post for post in night.list_posts() if "!retry" in post or "interrupted" in post]
+    check_outcome(shop, night)

@@ -50,7 +50,8 @@ class QueuePause:
     @classmethod
     def of(cls, row: Any) -> QueuePause:
         values = {column.name: row[column.name] for column in fields(cls)}
-        return cls(**values | {"cause": read_cause(row["cause"])})
+        values["cause"] = read_cause(row["cause"])
+        return cls(**values)
 
     def covers(self, task: IssueTask) -> bool:
         return task.ghost == self.ghost and self.project in (None, task.project)
