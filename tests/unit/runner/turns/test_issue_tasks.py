@@ -218,7 +218,7 @@ async def test_a_refused_token_starts_nothing(backlog, mock):
 
 
 async def test_a_token_without_access_does_not_make_an_issue_look_closed(backlog, mock):
-    mock.repository = "another/name"
+    mock.api_path = "/another/name"
     _, facts = await backlog.send(1, "show cwd")
     assert (facts.obstacle, facts.cause) == (Obstacle.NO_FORGE, PauseCause.TOKEN)
 
