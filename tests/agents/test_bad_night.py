@@ -38,13 +38,12 @@ IS_QUIET = "SELECT bool_and(state = 'waiting') FROM bridge_issues"
 
 def fill_disk(lab, shop):
     """Put the clones on a small file system that has no room for one. Return the file to delete."""
-    (channels,) = shop.base.glob("agents/**/channels")
-    clones = channels / "checkouts-scout"
-    run_script(lab, f"mkdir -p {clones}")
+    clones = shop.base / "agents/state/scout/channels/checkouts-scout"
+    run_script(lab, f"umask 077; mkdir -p {clones}")
     options = f"size=16m,mode=700,uid={clones.stat().st_uid}"
     filler = clones / "filler"
     mount = f"mount -n -t tmpfs -o {options} tmpfs {clones}"
-    run_script(lab, f"{mount}; head -c 16330k /dev/zero >{filler}", user=())
+    run_script(lab, f"{mount}; head -c 16M /dev/zero >{filler}", user=())
     return filler
 
 
