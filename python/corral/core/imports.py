@@ -1,9 +1,12 @@
 """Keep libraries from loading what a process does not use. Use these only at start-up."""
 
+import gc
+import importlib
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import ModuleType
 
 
 @contextmanager
@@ -34,3 +37,17 @@ def hide_ca_bundle() -> Iterator[None]:
             del os.environ["SSL_CERT_FILE"]
         else:
             os.environ["SSL_CERT_FILE"] = configured
+
+
+def import_quickly(name: str) -> ModuleType:
+    """Import a helper program's module under `hide_ca_bundle`.
+
+    The garbage collector never visits what exists by then, during the import or at the exit.
+    """
+    gc.disable()
+    try:
+        with hide_ca_bundle():
+            return importlib.import_module(name)
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -1,7 +1,5 @@
 """Start the sandbox in the arguments, be its proxy, and exit as it does."""
 
-import gc
-import importlib
 import json
 import os
 import select
@@ -11,7 +9,7 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
-from corral.core.imports import hide_ca_bundle
+from corral.core.imports import import_quickly
 from corral.runner.network import listeners
 from corral.runner.network.binding import bind_listeners, plan_spare_ports
 from corral.runner.network.spec import FORGE_PORT, LOOPBACK, SPEC_VARIABLE, Spec
@@ -43,21 +41,13 @@ def main(serve_forge: ForgeHandler | None = None) -> None:
     except ConnectionError:  # the sandbox has failed, and says why
         waiter.join()
         return
-    if spec["routes"]:
-        _import_forwarder()  # while the agent starts
-    else:  # many commands never connect, and need not pay for the import
+    if not spec["routes"]:  # many commands never connect, and need not pay for the import
         select.select(list(sockets), [], [])
+    if spec["routes"] or serve_forge:
+        import_quickly("corral.runner.network.forwarding")
     from corral.runner.network.proxy import run_proxy
 
     run_proxy(spec, sockets, serve_forge)
-
-
-def _import_forwarder() -> None:
-    gc.disable()
-    with hide_ca_bundle():
-        importlib.import_module("corral.runner.network.forwarding")
-    gc.freeze()
-    gc.enable()
 
 
 def _detach(spec: Spec) -> None:
