@@ -116,7 +116,7 @@ class AcpSource:
 
     def _purge_expired(self) -> None:
         self.work.purge()
-        self._checkouts.kept_files.trim()
+        self._checkouts.purge_expired()
 
     def _is_expendable(self, channel: Channel, project: str) -> bool:
         """Whether a conversation was a single run or an issue task, or its pull request ended."""

@@ -24,6 +24,7 @@ from corral.core.text import sanitise_file_name
 from corral.core.wire.issues import Holder
 from corral.runner import crashpoints
 from corral.runner.network.plan import Egress
+from corral.runner.projects.clones import published_packs
 from corral.runner.projects.clones.clone_paths import ClonePaths, parse_project
 from corral.runner.projects.clones.clone_requests import CloneError, CloneRequest, NoRoomError
 from corral.runner.projects.clones.manifests import (
@@ -121,6 +122,10 @@ class Checkouts:
             finally:
                 if list(self._locks) == [request.checkout]:
                     self.kept_files.trim()  # only now, or a new clone's own files might make room
+
+    def purge_expired(self) -> None:
+        self.kept_files.trim()
+        published_packs.remove_expired(self.directory)
 
     def locate(self, project: str, ident: str) -> Path:
         """`ident` is a UUID."""

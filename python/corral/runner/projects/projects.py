@@ -165,8 +165,8 @@ class Projects:
             project,
             location.directory,
             location.branch,
-            is_replacement=was_here,
             find_identity=self._find_identity,
+            is_replacement=was_here and not _is_new_task(channel),
             forge=self._plan.forges.get(location.project),
             session=channel.session,
             is_for_guest=homes is not None and homes.locate_directory(channel) is not None,
@@ -318,6 +318,12 @@ class Projects:
             Choice(name, name, project["description"])
             for name, project in self._plan.projects.items()
         ]
+
+
+def _is_new_task(channel: Channel) -> bool:
+    """Whether an issue task has never had a clone. Unlike a chat, it has its project by then."""
+    had_clone = channel.has_record(records.CLONE_DESCRIPTION) or channel.has_record(records.SESSION)
+    return channel.has_record(records.ISSUE) and not had_clone
 
 
 def _has_short_clone(channel: Channel, project: str) -> bool:

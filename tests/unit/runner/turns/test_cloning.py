@@ -106,7 +106,7 @@ async def test_identity_hooks_and_deny_rules_apply_and_credentials_stay_behind(s
     for part in ("1 unpushed commit", "WIP", "env, allow", "credentials", "http.extraheader"):
         assert part in remarks
     assert shop.run("find . -type l -o -name private") == ""
-    trusted = shop.run("git config -f ../../checkouts-*/*/.gitconfig --get-all safe.directory")
+    trusted = shop.run("git config -f ../../checkouts-*/*/.trust/* --get-all safe.directory")
     assert set(trusted.split()) == {f"{shop.home}/shop", f"{shop.home}/shop/.git"}
 
 

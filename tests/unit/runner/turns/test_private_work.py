@@ -1,8 +1,13 @@
 """A clone in another home than the owner's has only what the server has, or `base_branch` names."""
 
+import os
+import time
+
 import pytest
 
 from corral.runner.network.plan import NetworkPlan
+from corral.runner.projects.clones import published_packs
+from corral.runner.projects.clones.clone_requests import CloneRequest
 from corral.runner.protocol import late
 from corral.runner.sandbox import confinement
 from corral.runner.sandbox.confinement import HomesPlan
@@ -84,6 +89,60 @@ async def test_a_guest_gets_no_private_work_by_name_or_by_id(shop, script):
     assert_only_published(shop, remarks)
     assert shop.run("git status --porcelain; git diff main origin/HEAD; git diff main") == ""
     assert shop.run("git rev-parse HEAD") == shop.run("git -C ~/remote rev-parse HEAD")
+
+
+def list_kept_packs(shop):
+    return list(shop.runner.channels.glob("checkouts-scout/a2a/.published/*/*.pack"))
+
+
+async def test_a_later_guest_gets_the_kept_pack_and_the_servers_newer_commits(shop):
+    await shop.start(
+        f"{PLAIN}; git tag -am One v1; git push -q origin v1 HEAD:side; {PRIVATE_WORK}"
+    )
+    await shop.enter(**GUEST)
+    (kept,) = list_kept_packs(shop)
+    before = kept.stat()
+    shop.run(f"git -C ~/remote branch -qD side; {MERGE}")
+    assert_only_published(shop, await shop.enter(**message("cy")))
+    assert (shop.clone / ".git/objects/pack" / kept.name).exists()
+    assert list_kept_packs(shop) == [kept]
+    assert kept.stat().st_mtime_ns == before.st_mtime_ns
+    assert shop.run("git rev-parse HEAD") == shop.run("git -C ~/remote rev-parse HEAD")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param(
+            "git -C ~/remote update-ref HEAD HEAD~; git -C ~/remote gc -q --prune=now",
+            marks=QUICK,
+            id="withdrawn",
+        ),
+        pytest.param("chmod u+w {pack}; truncate -s 20 {pack}", id="damaged"),
+    ],
+)
+async def test_a_later_guest_gets_no_kept_pack_that_is_no_longer_right(runner, monkeypatch, change):
+    """Every conversation is a guest's here, which needs no sandbox."""
+    monkeypatch.setattr(CloneRequest, "is_for_guest", True)
+    shop = Shop(runner)
+    await shop.start(f"{PLAIN}; echo later >file; {COMMIT} Three -a; {PUSH}")
+    await shop.enter()
+    shop.run(change.format(pack=list_kept_packs(shop)[0]))
+    await runner.start(projects={"shop": {"path": str(shop.home / "shop")}}, default_project="shop")
+    assert_only_published(shop, await shop.enter(session="second"))
+    (kept,) = list_kept_packs(shop)
+    shop.run(f"cmp {kept} .git/objects/pack/{kept.name}")
+
+
+@QUICK
+@pytest.mark.parametrize(("excess_s", "is_kept"), [(-3600, True), (1, False)])
+def test_a_pack_is_kept_for_a_week(tmp_path, excess_s, is_kept):
+    record = tmp_path / ".published/shop/record.json"
+    write(record, "{}")
+    built_s = time.time() - 7 * 24 * 3600 - excess_s
+    os.utime(record, (built_s, built_s))
+    published_packs.remove_expired(tmp_path)
+    assert record.parent.exists() == is_kept
 
 
 @pytest.mark.parametrize("case", CASES)

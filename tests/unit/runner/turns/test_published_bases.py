@@ -6,6 +6,7 @@ import pytest
 
 from corral.runner.network.plan import ForgePlan
 from corral.runner.projects.clones.manifests import read_manifest
+from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.forge_route import Upstream
 from tests.suites import sample_cases
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
@@ -177,6 +178,24 @@ async def test_without_a_token_another_remote_counts_on_the_same_server(shop, ur
         git config --global url.$HOME/mine.insteadOf {url}
         git switch -qc feature; {COMMIT} Feature; git push -qu mine feature""")
     assert shop.run("git log -1 --format=%s") == subject
+
+
+@pytest.mark.parametrize(("change", "fetches"), [("true", 0), (MERGE, 1)])
+async def test_the_server_is_listed_once_and_only_news_is_fetched(
+    shop, monkeypatch, change, fetches
+):
+    commands = []
+    read_output = Git.read_output
+
+    async def record(git, command, *arguments, **options):
+        commands.append(command)
+        return await read_output(git, command, *arguments, **options)
+
+    monkeypatch.setattr(Git, "read_output", record)
+    await shop.open(f"{PLAIN}; {change}")
+    assert shop.run("git rev-parse HEAD") == shop.run("git -C ~/remote rev-parse HEAD")
+    assert sum("--symref" in command for command in commands) == 1
+    assert sum({"fetch", "origin"} <= set(command) for command in commands) == fetches
 
 
 async def test_the_diff_and_the_second_task_use_the_default_branch(shop):

@@ -5,6 +5,7 @@ places             counts the clones, including those that are being made or rem
 bases              starts its branch at the remote's version of the base
 published_bases    finds a commit that the server has, if no base is set
 private_work       keeps the source's own work out of a clone for another home
+published_packs    keeps the pack of published history that such clones have in common
 safeguards         copies the source's hooks, ignore patterns and deny rules
 ignored_files      copies the files that `copy_ignored` names
 manifests          records what the clone lacked and got

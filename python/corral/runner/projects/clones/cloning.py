@@ -95,7 +95,7 @@ class _Builder:
 
     async def build(self) -> str:
         base = self._base
-        await self._copy_objects()
+        await self._copy_objects(links=self._private is not None)
         crashpoint(crashpoints.CLONING)
         self._write_settings()
         self._copy_patterns()
@@ -119,7 +119,7 @@ class _Builder:
         self._configure(*await complete_identity(self._git, self._request, seen_by_agent))
         plain_words = await self._find_plain_words(base)
         if self._private:
-            await self._private.drop_objects()
+            await self._private.drop_objects(self._request.project.get("base_branch") or "")
         note = " ".join(self._for_model)
         manifest = Manifest(note, self._ignored.copied, plain_words, target, self._request.session)
         write_manifest(self._request.checkout, manifest)
@@ -155,19 +155,29 @@ class _Builder:
         self._remotes["origin"] = self._remotes.get(name, [("url", self._source.given_path)])
         self._prefixes["origin"] = self._prefixes.get(name, "refs/heads")
 
-    async def _copy_objects(self) -> None:
-        """In a bare clone, the source's local branches do not turn into remote ones."""
+    async def _copy_objects(self, *, links: bool) -> None:
+        """In a bare clone, the source's local branches do not turn into remote ones.
+
+        Hard `links` to the source's files are only for objects that no agent will get.
+        """
         source = self._source
         target = self._directory / ".git"
         options = ["--quiet", "--bare", "--template="]
         if source.refs or source.is_shallow:
-            options += ["--no-hardlinks", "--dissociate", "--config=core.hooksPath=/dev/null"]
+            options += ["--dissociate", "--config=core.hooksPath=/dev/null"]
+            if not links:
+                options.append("--no-hardlinks")
             command = ["clone", *options, "--", source.given_path]
         else:  # git 2.39 clones an empty repository as SHA-1
             command = ["init", *options, f"--object-format={source.object_format}"]
         # Every version of git can read this format, and `fetching` relies on its layout.
         variables = {**source.variables, "GIT_DEFAULT_REF_FORMAT": "files"}
-        await self._git.run("git", *command, str(target), variables=variables)
+        try:
+            await self._git.run("git", *command, str(target), variables=variables)
+        except CommandError as error:
+            if not (links and "hardlink" in str(error)):  # git distrusts those of some file systems
+                raise
+            await self._copy_objects(links=False)
         for name in ("hooks", "info"):
             (target / name).mkdir(exist_ok=True)
 
@@ -213,7 +223,8 @@ class _Builder:
         refspecs += [f"+{old}/*:refs/remotes/{name}/*" for name, old in self._prefixes.items()]
         # A file and a reflog for each of thousands of branches would slow every later look.
         await self._run(*NO_REFLOG, *FETCH, source.given_path, *refspecs)
-        await self._run("pack-refs", "--all")
+        if not self._private:  # which packs the refs that it selects
+            await self._run("pack-refs", "--all")
         parent = self._request.branch.partition("/")[0]
         if f"refs/heads/{parent}" in source.refs:  # git cannot have both `a` and `a/b`
             await self._run("update-ref", "-d", f"refs/heads/{parent}")
@@ -224,7 +235,7 @@ class _Builder:
                 is_default = (name == head.target) if head else ref.is_current
                 if is_default and name.startswith(f"{prefix}/"):
                     own = f"refs/remotes/{remote}"
-                    await self._run("symbolic-ref", f"{own}/HEAD", own + name.removeprefix(prefix))
+                    self._clone.link_ref(f"{own}/HEAD", own + name.removeprefix(prefix))
 
     async def _copy_lfs_files(self) -> None:
         if not self._source.has_lfs_files:
@@ -243,7 +254,7 @@ class _Builder:
         is_named = bool(self._request.project.get("base_branch"))
         await private.select_refs(self._base, is_named=is_named)
         head = _shorten(self._base) if is_named else self._request.branch
-        await self._run(*NO_REFLOG, "symbolic-ref", "HEAD", f"refs/heads/{head}")
+        self._clone.link_ref("HEAD", f"refs/heads/{head}")
         sections = {f"branch.{name}" for name in private.local_branches}
         settings = git_settings.select_copied(self._source.settings)
         self._configure(*(one for one in settings if one.key.rpartition(".")[0] in sections))

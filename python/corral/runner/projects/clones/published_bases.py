@@ -13,7 +13,6 @@ from corral.runner.projects.clones.clone_requests import CloneRequest
 from corral.runner.projects.merges.squashes import has_changes
 from corral.runner.projects.repositories.fetching import (
     FETCH_TIMEOUT_S,
-    NO_REFLOG,
     FetchError,
     FreshClone,
 )
@@ -82,8 +81,8 @@ class PublishedBase:
         upstream = self._find_upstream(self._current)
         if upstream and upstream.name == self._own_branch:  # the owner is looking at its work
             upstream = None
+        default = await self._read_default()  # first, because its listing can save a fetch
         tip = await self._read_tip(upstream) if upstream else None
-        default = await self._read_default()
         if tip and default and await self._is_merged(tip, default):
             if is_corrals_branch(tip.branch.name):
                 self.reason = f"that already has the changes of {escape(str(tip.branch))}"
@@ -95,8 +94,7 @@ class PublishedBase:
         chosen = tip or default
         if chosen and (tip is None or self._is_for_guest):
             # The merge check reads the base's name from the reflog of the first checkout.
-            head = f"refs/heads/{chosen.branch.name}"
-            await self._clone.run(*NO_REFLOG, "symbolic-ref", "HEAD", head)
+            self._clone.link_ref("HEAD", f"refs/heads/{chosen.branch.name}")
         return chosen
 
     def explain_absence(self) -> str:
@@ -176,7 +174,7 @@ class PublishedBase:
             if tip := await self._read_tip(Branch(self._remote, name)):
                 for remote in self._list_aliases(self._remote):
                     prefix = f"refs/remotes/{remote}"
-                    await self._clone.run("symbolic-ref", f"{prefix}/HEAD", f"{prefix}/{name}")
+                    self._clone.link_ref(f"{prefix}/HEAD", f"{prefix}/{name}")
                 return tip
         return None
 

@@ -5,7 +5,7 @@ also covers a hook that the listing did not show, such as one in a submodule's s
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from corral.runner.projects.repositories.git_settings import Setting
 
@@ -15,6 +15,25 @@ _WITHOUT_HOOKS = re.compile(
     r"|rev-(list|parse)"
 )
 _HOOK_KEY = re.compile(r"hook\.(.*)\.event")
+_VARYING_INCLUDE = re.compile(rb"(?:\A|\0)includeif\.(?!gitdir[:/])")
+
+
+class KnownKeys:
+    """The listing of a repository whose settings only Corral writes, and which gains no hook.
+
+    An include that depends on the branch or the remotes could add one, so then nothing is kept.
+    """
+
+    def __init__(self) -> None:
+        self._keys: bytes | None = None
+
+    async def recall(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
+        if self._keys is not None:
+            return self._keys
+        keys = await read()
+        if not _VARYING_INCLUDE.search(keys):
+            self._keys = keys
+        return keys
 
 
 def build_listing(command: Sequence[str]) -> list[str]:

@@ -3,6 +3,9 @@
 Git tries the user's logins, and then those in the agent's sandbox. The agent chooses what git runs
 there, so that attempt writes a scratch repository, and only a bundle of objects leaves it.
 With a project's token, the sandbox comes first.
+
+Each request can start a proxy, so a remote is listed once, and that listing saves the fetch of a
+branch that is absent, or whose commit the clone has.
 """
 
 import asyncio
@@ -18,6 +21,7 @@ from urllib.parse import unquote
 
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
+from corral.runner.projects.repositories.config_hooks import KnownKeys
 from corral.runner.projects.repositories.git import NO_HOOKS, CommandError, Git
 from corral.runner.projects.repositories.git_settings import Setting, format_variables
 from corral.runner.projects.repositories.history import History
@@ -38,13 +42,14 @@ FETCH = (
     "--no-write-fetch-head",
     "--update-shallow",
 )
+COPIED_REFS = ("refs/heads/", "refs/tags/", "refs/remotes/")  # of the source
 NO_REFLOG = ("-c", "core.logAllRefUpdates=false")
 _PROTOCOLS = "file:git:http:https:ssh"  # any other one names a program
 _LOGIN_SETTING = re.compile(r"core\.sshcommand|credential\..+")
 _URL_LOGIN = re.compile(r"(https?://)([^/:]*):?([^/]*)@([^/]+)", re.IGNORECASE)
 _HELPER = '!f() { printf "username=%s\\npassword=%s\\n" "$URL_USER" "$URL_PASSWORD"; }; f'
 _DEFAULT_BRANCH = re.compile(r"ref: refs/heads/([^\s:*]+)\tHEAD\n")
-_LISTED_REF = re.compile(r"(?m)^([0-9a-f]+)\t(refs/[^ \n]+)$")
+_LISTED_REF = re.compile(r"(?m)^([0-9a-f]+)\t(refs/(?:heads|tags)/[^ ^\n]+)$")
 _NO_BRANCH = "couldn't find remote ref"
 _TIMED_OUT = "it took too long"
 _UNREACHABLE = "the remote is unreachable or unreadable"
@@ -69,7 +74,7 @@ class FetchError(Exception):
 
 
 class FreshClone(History):
-    """A clone under its temporary name."""
+    """A clone under its temporary name. It has the objects of the refs in `known_ids`."""
 
     def __init__(
         self, git: Git, source: Repository, directory: Path, forge: ForgeRoute | None = None
@@ -80,6 +85,11 @@ class FreshClone(History):
         self.directory = directory
         self._failures: dict[str, str] = {}  # of remotes that gave no listing, so none waits twice
         self.unfetched: dict[str, FetchError] = {}  # by remote
+        self._listings: dict[str, str] = {}  # by remote
+        self._keys = KnownKeys()
+        self.known_ids = {
+            ref.commit for name, ref in source.refs.items() if name.startswith(COPIED_REFS)
+        }
 
     async def run(
         self,
@@ -113,8 +123,16 @@ class FreshClone(History):
             logins.append(Setting(f"{key}.helper", _HELPER))
         variables |= format_variables([*logins, *settings], environment)
         command = ("git", "-C", str(self.directory), "--git-dir=.git", *NO_HOOKS, *arguments)
-        output = await self._git.read_output(command, variables, OUTSIDE, os.fsencode(stdin))
+        output = await self._git.read_output(
+            command, variables, OUTSIDE, os.fsencode(stdin), known_keys=self._keys
+        )
         return os.fsdecode(output).strip()
+
+    def link_ref(self, name: str, target: str) -> None:
+        """Write a symbolic ref, without a reflog. That takes a fraction of starting git."""
+        file = self.directory / ".git" / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(os.fsencode(f"ref: {target}\n"))
 
     async def check_out(self, branch: str, commit: str) -> None:
         await self.run("checkout", "--quiet", "--force", "-B", branch, commit, "--")
@@ -138,13 +156,22 @@ class FreshClone(History):
         """
         address = push_url or remote
         ref = f"refs/remotes/{remote}/{branch}"
+        if remote in self._listings and not push_url:
+            listed = (await self.list_refs(remote)).get(f"refs/heads/{branch}")
+            if listed is None:
+                return ""
+            if listed in self.known_ids:
+                await self.run("update-ref", "--", ref, listed)
+                return listed
         arguments = (*FETCH, "--", address, f"+refs/heads/{branch}:{ref}")
         login = self._find_url(remote, "pushurl" if push_url else "url")
 
         async def fetch(download: Callable[[], Awaitable[object]]) -> str:
             await download()
             crashpoint(crashpoints.FETCHED)
-            return await self.run("rev-parse", "--verify", f"{ref}^{{commit}}")
+            commit = await self.run("rev-parse", "--verify", f"{ref}^{{commit}}")
+            self.known_ids.add(commit)
+            return commit
 
         outside = partial(self.run, *arguments, login=login)
         confined = partial(self._fetch_confined, arguments, ref)
@@ -158,28 +185,31 @@ class FreshClone(History):
 
     async def read_default_branch(self, remote: str) -> str:
         """Return its name, or nothing if the remote names none. Raises `FetchError`."""
-        match = _DEFAULT_BRANCH.match(await self._list_remote(remote, ["--symref"], "HEAD"))
+        match = _DEFAULT_BRANCH.match(await self._list_remote(remote))
         return match[1] if match else ""
 
     async def list_refs(self, remote: str) -> dict[str, str]:
-        """Return the id of each branch and tag that the remote has now. Raises `FetchError`."""
-        listing = await self._list_remote(remote, ["--heads", "--tags", "--refs"])
+        """Return the id of each branch and tag that the remote has. Raises `FetchError`."""
+        listing = await self._list_remote(remote)
         return {name: commit for commit, name in _LISTED_REF.findall(listing)}
 
-    async def _list_remote(self, remote: str, options: Sequence[str], *patterns: str) -> str:
-        arguments = ("ls-remote", *options, "--", remote, *patterns)
+    async def _list_remote(self, remote: str) -> str:
+        if remote in self._listings:
+            return self._listings[remote]
+        arguments = ("ls-remote", "--symref", "--", remote, "HEAD", "refs/heads/*", "refs/tags/*")
 
         async def list_confined() -> str:
             async with self._open_scratch() as scratch:
-                return await self._run_confined(scratch, *arguments)
+                return await self._run_confined(scratch, *arguments, connects=True)
 
         outside = partial(self.run, *arguments, login=self._find_url(remote, "url"))
         try:
-            return await self._try_logins(remote, outside, list_confined)
+            self._listings[remote] = await self._try_logins(remote, outside, list_confined)
         except FetchError as error:
             self._failures[remote] = str(error)
             self.unfetched[remote] = error
             raise
+        return self._listings[remote]
 
     async def _try_logins(self, address: str, outside: _Attempt, confined: _Attempt) -> str:
         """Return the first result, or nothing for a missing branch. Raises `FetchError`."""
@@ -232,8 +262,9 @@ class FreshClone(History):
         """Fetch in the agent's sandbox, and import the new objects as a bundle."""
         async with self._open_scratch() as scratch:
             bundle = scratch / "bundle"
-            run_confined = partial(self._run_confined, scratch)
-            await run_confined(*arguments)
+            await self._run_confined(scratch, *arguments, connects=True)
+            # From here on, only a partial clone may need the server, and so a proxy.
+            run_confined = partial(self._run_confined, scratch, connects=self._source.is_partial)
             commit = await run_confined("rev-parse", "--verify", ref)
             new = (ref, "--not", "--alternate-refs")
             if await run_confined("rev-list", "-1", *new):
@@ -243,9 +274,9 @@ class FreshClone(History):
                 await self.run("bundle", "unbundle", str(bundle))
             await self.run("update-ref", "--", ref, commit)
 
-    async def _run_confined(self, scratch: Path, *arguments: str) -> str:
+    async def _run_confined(self, scratch: Path, *arguments: str, connects: bool) -> str:
         return await self._git.run_in(
-            scratch, *arguments, readable=[self.directory], connects=True, forge=self._forge
+            scratch, *arguments, readable=[self.directory], connects=connects, forge=self._forge
         )
 
     @contextlib.asynccontextmanager

@@ -7,6 +7,7 @@ import secrets
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from corral.runner.network.plan import Egress
@@ -122,6 +123,7 @@ class Git:
         grant: Grant,
         stdin: bytes = b"",
         max_bytes: int = sys.maxsize,
+        known_keys: config_hooks.KnownKeys | None = None,
     ) -> bytes:
         """Return the program's exact output. Raises `CommandError` and `OSError`."""
         token = secrets.token_hex(16)
@@ -129,7 +131,8 @@ class Git:
         variables = {**inherited, **variables}
         if listing := config_hooks.build_listing(command):
             offline = grant if grant is OUTSIDE else replace(grant, egress=None)
-            keys = await self.read_output(listing, variables, offline, max_bytes=max_bytes)
+            read = partial(self.read_output, listing, variables, offline, max_bytes=max_bytes)
+            keys = await (known_keys.recall(read) if known_keys else read())
             variables |= format_variables(config_hooks.disable(os.fsdecode(keys)), variables)
         environment = self._build_environment(variables, token)
         record = self._launcher.record(f"git-{token}", 1, token).at(RecordPhase.WENT)
