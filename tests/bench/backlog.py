@@ -12,7 +12,7 @@ import sys
 import time
 
 from corral.local.servers import wait
-from tests.bench import commands
+from tests.bench import commands, first_call, large_clones
 from tests.bench.bridge import backlog as waiting_tasks
 from tests.bench.chat import GHOST, Chat
 from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
@@ -27,6 +27,7 @@ ALL_S = 500.0
 BOUNDS: Bounds = {
     "tasks, of the ideal time": (("tasks", "of_ideal"), 1.25, 1.25, False),
     "reply meanwhile, of idle": (("replies", "of_idle"), 1.5, 1.5, False),
+    "colleague's clone, of owner's": (("large_clones", "of_owner"), 1.0, 1.1, False),
     "200 waiting tasks, CPU of 20": (("waiting", "cpu_ratio"), 1.2, 1.2, False),
     "… memory of 20": (("waiting", "memory_ratio"), 1.05, 1.05, False),
 }
@@ -66,7 +67,7 @@ async def measure_tasks(tasks, task_s=TASK_S):
 
 
 def show(figures):
-    for name in ("tasks", "replies", "waiting", "load"):
+    for name in ("tasks", "replies", "first_call", "large_clones", "waiting", "load"):
         if name in figures:
             print(f"{name}: {listed(figures[name])}")
     for count, times in figures.get("commands", {}).items():
@@ -81,9 +82,11 @@ def main():
     load = os.getloadavg()[0]
     figures = asyncio.run(measure_tasks(6 if given.quick else 20))
     figures["load"] = {"before": load, "after": os.getloadavg()[0]}
+    figures["first_call"] = asyncio.run(first_call.measure(3 if given.quick else 5))
     if given.quick:
-        figures["left_to_full_run"] = ["waiting tasks at rest", "the commands"]
+        figures["left_to_full_run"] = ["large clones", "waiting tasks at rest", "the commands"]
     else:
+        figures["large_clones"] = asyncio.run(large_clones.measure(5))
         figures["waiting"] = asyncio.run(waiting_tasks.measure())
         figures["commands"] = asyncio.run(commands.measure())
     figures["bounds"] = judged(figures, BOUNDS)
