@@ -44,7 +44,8 @@ NICENESS: Final = 10  # at 19, a busy agent would leave a check too little to en
 REASON_MAX_CHARS: Final = 200
 FILLED_DISK: Final = "it was stopped because it was filling the disk"
 # Where the kernel schedules whole sessions, a process's niceness counts only within its own.
-_LOWER_SESSION: Final = f"echo {NICENESS} >/proc/self/autogroup"
+# If memory runs out, the check goes before any agent.
+_GIVE_WAY: Final = f"echo {NICENESS} >/proc/self/autogroup; echo 1000 >/proc/$PPID/oom_score_adj"
 
 _log = logs.get("cowboy.runner")
 
@@ -220,7 +221,8 @@ class _Run:
         launched = launcher.launch(record, COMMAND, environment, self._clone, grant, wrapper)
         self._process = AgentProcess(launched, launcher.store, lambda: None)
         self._runner.git.leaders.add(self._process.pid)
-        _lower_priority(self._process.pid)
+        with contextlib.suppress(OSError):  # the runner's own niceness may be higher
+            os.setpriority(os.PRIO_PROCESS, self._process.pid, NICENESS)
         return self._process
 
     async def _execute(self, process: AgentProcess) -> tuple[CheckState, str]:
@@ -230,7 +232,7 @@ class _Run:
         if script.problem:
             return CheckState.NOT_RUN, f"the environment script {script.problem}"
         crashpoint(STARTED)
-        await shell.test(_LOWER_SESSION)
+        await shell.test(_GIVE_WAY)
         status, _ = await shell.run_check(self._project["check"])
         if status:
             return CheckState.FAILED, f"exit status {status}"
@@ -239,14 +241,6 @@ class _Run:
     def _add_output(self, data: bytes) -> None:
         self.output.add(data)
         self._runner.show(data)
-
-
-def _lower_priority(pid: int) -> None:
-    """Let the agents have the processor first, and lose the check first if memory runs out."""
-    with contextlib.suppress(OSError):  # the runner's own niceness may be higher
-        os.setpriority(os.PRIO_PROCESS, pid, NICENESS)
-    with contextlib.suppress(OSError):
-        Path(f"/proc/{pid}/oom_score_adj").write_text("1000")
 
 
 def _explain_error(error: Exception) -> str:

@@ -72,7 +72,8 @@ async def test_a_check_has_the_agents_tools_and_none_of_its_accounts(bench, tmp_
     objects = bench.original / ".git/objects"
 
     result = await bench.check(f"""cat {" ".join(map(str, secret_files + controls))} ~/.ssh/*
-        cat /proc/[0-9]*/environ >~/variables; touch {shared}/new {objects}/new; nice""")
+        cat /proc/[0-9]*/environ >~/variables; touch {shared}/new {objects}/new
+        cat /proc/self/oom_score_adj; nice""")
 
     read = [line for line in result.output.splitlines() if line.startswith("content of")]
     assert read == [f"content of {file}" for file in controls]
@@ -81,7 +82,9 @@ async def test_a_check_has_the_agents_tools_and_none_of_its_accounts(bench, tmp_
     for text in (KEY, "a-login", "ANTHROPIC", "UV_CACHE_DIR"):
         assert text not in variables
     assert result.output.count("Read-only file system") == 2
-    assert int(result.output.split()[-1]) >= 10
+    *_, oom_score, niceness = result.output.split()
+    assert oom_score == "1000"
+    assert int(niceness) >= 10
 
 
 @pytest.mark.suite("ci")
