@@ -36,6 +36,11 @@ _STATES: Final = {
     IssueState.PULL_REQUEST: IS_PULL,
     IssueState.UNKNOWN: _UNKNOWN,
 }
+_NO_CHECK: Final = (
+    "`{project}` has no check, so Corral does not test its pull requests. To change that, the "
+    'operator can give the project a command such as `check = "uv run pytest"`, or pass '
+    "`--project-check {project}='uv run pytest'`."
+)
 _TITLE_MAX_CHARS: Final = 80
 _MENTIONS_MAX: Final = 20
 _HAND_OVER_ERROR_S: Final = 10  # its time is early by as long as the query took
@@ -50,6 +55,7 @@ class Outcome:
 
     taken: dict[str, list[str]] = field(default_factory=dict)
     refused: dict[str, list[str]] = field(default_factory=dict)
+    without_check: list[str] = field(default_factory=list)  # the projects that get that hint
 
     def refuse(self, reason: str, number: int, other_project: str = "") -> None:
         where = f" in `{fit_code_span(other_project)}`" if other_project else ""
@@ -107,4 +113,5 @@ def format_reply(outcome: Outcome, mentioned: Sequence[int], model: Model) -> st
         paragraphs.append("\n".join(["Not taken:", *lines]))
     if outcome.taken:
         paragraphs.append(f"Model: {name_model(model)}. {_FOOTER}")
+    paragraphs += (_NO_CHECK.format(project=fit_code_span(one)) for one in outcome.without_check)
     return join_paragraphs(*paragraphs)

@@ -246,6 +246,8 @@ async def _accept_issues(
                 entry, continues=continues, has_instructions=bool(instructions)
             )
             outcome.taken.setdefault(project, []).append(line)
+        if report.suggests_check and project in outcome.taken:
+            outcome.without_check.append(project)
     return outcome
 
 

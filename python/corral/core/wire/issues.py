@@ -93,6 +93,7 @@ class Report:
     refusal: Text = ""  # Corral's sentence on why no issue can be taken, such as a missing token
     forge_time_s: Time = 0  # when the issues were read, by the forge's clock
     model: Model = DEFAULT_MODEL  # the chat's
+    suggests_check: Flag = False  # the project has no check, and no reply has said so yet
     others: tuple[OtherProject, ...] = ()
     # The chat's latest tasks whose `!project` or `!model` chose nothing. Release 0.11 does not say.
     refused_choices: tuple[Text, ...] | None = None

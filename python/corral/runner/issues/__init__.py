@@ -1,5 +1,6 @@
 """Issue tasks: conversations in which the agent does one issue, and opens its pull request.
 
+    check_hints  which `!issue` says how to set a check
     facts        what the forge says about an issue, and whether its task may start
     lookup_main  the child process that asks the forge
     setbacks     the shared cause for which a start has failed

@@ -30,6 +30,7 @@ from corral.runner.forge.records import hand_overs, journal
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.issues import texts
+from corral.runner.issues.check_hints import CheckHint
 from corral.runner.issues.facts import IssueFacts, find_obstacle
 from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.forge_route import ForgeRoute
@@ -102,6 +103,7 @@ class IssueTasks:
         refusal = ""
         if found and all(facts.state == IssueState.UNKNOWN for facts in found):
             refusal = texts.format_unreadable(found[0].error)
+        has_check = bool(self._plan.projects[project].get("check"))
         return Report(
             project=project,
             repository=repository,
@@ -109,7 +111,11 @@ class IssueTasks:
             entries=tuple(entries),
             refusal=refusal,
             forge_time_s=max((facts.forge_time_s for facts in found), default=0),
+            suggests_check=not has_check and self._open_hint(project).claim(entries),
         )
+
+    def _open_hint(self, project: str) -> CheckHint:
+        return CheckHint(self._channels, self._agent, project)
 
     def share_home(self, first: Channel, place: Channel) -> None:
         """Store a group's home for its tasks, which could not derive it after a room upgrade.
@@ -166,6 +172,7 @@ class IssueTasks:
                 is_retry = bool(record["task"]) and record["task"] == request.origin.task
                 repeated = instructions if is_retry else ""
                 return Start(os.fsencode(join_paragraphs(text, repeated)))
+        self._open_hint(assignment.project).confirm(assignment.number)
         found = await self._find_obstacle(channel, assignment)
         if found.obstacle:
             return Start(refusal=report_obstacle(found))

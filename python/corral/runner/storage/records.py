@@ -134,6 +134,7 @@ STEERING: Final = Record("steering", str, "turn")  # the last one with a correct
 OFFER: Final = "offer"  # a person's `handoff.switches.Offer`
 SOLE_USER: Final = "sole-user"  # a copy of that offer
 ISSUE_SESSIONS: Final = Record("issue-sessions", list[str], "sessions")  # see `issues.tasks`
+CHECK_HINT: Final = Record("check-hint", list[int], "issues")  # see `issues.check_hints`
 # A lineage's first conversation has the rest.
 GROUP_HOME: Final = Record("group-home", str, "name")
 LATEST_PROJECT: Final = Record("latest", Project)

@@ -38,6 +38,7 @@ class Runner:
         self.script = "task inf x"
         self.others = ()
         self.refused_choices = ()
+        self.suggests_check = False
         self.queries = []
         self.tasks = []
         self.is_online = asyncio.Event()
@@ -69,6 +70,7 @@ class Runner:
         )
         report = replace(report, forge_time_s=FORGE_TIME_S, others=self.others)
         report = replace(report, refused_choices=self.refused_choices, model=self.model)
+        report = replace(report, suggests_check=self.suggests_check)
         if project := wire.decode_project(sent.text):
             report = replace(report, project=project, repository=project, refusal="")
         return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report.encode()))
@@ -111,6 +113,13 @@ async def test_one_reply_says_what_was_taken_and_why_the_rest_was_not(chat, runn
     assert "it already has an open task" in await runner.ask("!issue 1")
     assert "it is already taken" in await runner.ask("!issue 1", BOB, ROOM)
     assert await chat.ledger.fetchval(NUMBERS) == [1, 5]
+
+
+async def test_a_reply_that_takes_an_issue_passes_on_the_hint_to_set_a_check(chat, runner):
+    runner.suggests_check = True
+    await chat.start()
+    assert "`--project-check shop='uv run pytest'`" in await runner.ask("!issue 1")
+    assert "check" not in await runner.ask("!issue 1")
 
 
 async def test_each_issue_gets_its_own_text_and_project(chat, runner):

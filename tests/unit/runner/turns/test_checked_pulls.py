@@ -12,8 +12,23 @@ CHECK = "test ! -e cart.sh || sh cart.sh"
 FORGET = f"echo '. ./tax.sh' >cart.sh; echo : >tax.sh; git add cart.sh; {COMMIT} Cart; git push -q"
 
 
+async def test_only_the_first_command_without_a_check_says_how_to_set_one(backlog):
+    async def suggests(*numbers):
+        return (await backlog.ask(*numbers)).suggests_check
+
+    assert not await suggests(9)
+    assert await suggests(1)
+    assert not await suggests(2)
+    assert await suggests(1)  # its reply may have been lost
+    await backlog.send(1, "show cwd")
+    await backlog.restart()
+    assert not await suggests(1)
+    assert not list(backlog.runner.channels.glob("checks-*"))
+
+
 async def test_a_forgotten_file_fails_the_check_and_a_turn_repairs_it(backlog, mock):
     await backlog.restart(project={"check": CHECK, "check_timeout_s": 3600})
+    assert not (await backlog.ask(1)).suggests_check
     opening = f"{FORGET}; {CHECK} && {COWBOY} pr open --title Cart"
     waiting = f'{COWBOY} pr wait --settle 1; echo "wait: $?"'
     reply, _ = await backlog.send(1, f"show prompt\nsh {opening}; {waiting}")
