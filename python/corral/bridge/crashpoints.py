@@ -63,6 +63,13 @@ ISSUE_COMMAND_WRITTEN = register(
     "issues.command.written", "a command's tasks are not committed yet"
 )
 ISSUE_COMMAND_COMMITTED = register("issues.command.committed", "tasks are accepted; no reply yet")
+DROP_BEGIN_WRITTEN = register("issues.drop.written", "a drop's stop is not committed yet")
+DROP_BEGUN = register("issues.drop.begun", "a drop's tasks are chosen and stopped")
+DROP_UPLOADED = register("issues.drop.uploaded", "a patch is uploaded, but not posted")
+DROP_POSTED = register("issues.drop.posted", "the chat has one event of a task's work")
+DROP_SENT = register("issues.drop.sent", "the chat has all the work; no clone is deleted")
+DROP_DELETED = register("issues.drop.deleted", "a conversation's clones are deleted; not recorded")
+DROP_FINISHED = register("issues.drop.finished", "a drop's reply is committed, but not sent")
 COST_REPORTED = register("budgets.cost.reported", "a cost outside a turn is written; not committed")
 BUDGET_STOP = register("budgets.stop.queued", "a turn's stop is written; others' are not")
 PARTIAL_SENT = register("bridge.partial.sent", "the placeholder shows partial output")

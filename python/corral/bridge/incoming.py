@@ -250,6 +250,7 @@ class NoticeKind(StrEnum):
     STOP_ALL = "stop_all"  # likewise, to `!stop all`
     TASKS_GO_ON = "tasks_go_on"  # likewise; a bare stop has left issue tasks alone
     PULLS = "pulls"
+    DROP = "drop"  # it becomes ISSUE_STOP with its reply
     ISSUE = "issue"  # it holds its command until the tasks are accepted
     ALERT = "alert"  # likewise; it never expires
     # These end background work, and are posted only if there was some.
@@ -283,7 +284,7 @@ class RoomNotice:
     thread_root: str | None = None
     context_key: str | None = None  # the context that NEW resets or MOVED carries over
     position: int = 0
-    command: Mention | None = field(default=None, repr=False)  # of SCHEDULE or ISSUE
+    command: Mention | None = field(default=None, repr=False)  # of SCHEDULE, ISSUE or DROP
     edited_ms: int | None = None  # set if `command` comes from an edit of this time
     by_power: bool = False  # the sender's power level allows pausing other people's schedules
     named_jobs: tuple[str, ...] = ()  # its text is followed by a list of their messages

@@ -9,6 +9,7 @@ from corral.bridge.intake.notices.command_replies import AgentProfile
 from corral.bridge.intake.notices.pull_overview import PullOverview
 from corral.bridge.intake.notices.room_notices import RoomNotices
 from corral.bridge.issues.command import IssueCommand
+from corral.bridge.issues.drops.command import DropCommand
 from corral.bridge.issues.fallback import Fallbacks
 from corral.bridge.issues.terms import TermsReader
 from corral.bridge.limits import Policy
@@ -39,6 +40,14 @@ def build_notices(
     notices.pulls = PullOverview(queries=queries, directory=directory, policy=policy, names=names)
     notices.issue_command = IssueCommand(
         queries=queries, directory=directory, policy=policy, names=names
+    )
+    notices.drop_command = DropCommand(
+        queries=queries,
+        client=rooms,
+        directory=directory,
+        can_encrypt=settings.encryption,
+        policy=policy,
+        names=names,
     )
     return notices
 

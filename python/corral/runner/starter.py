@@ -508,7 +508,7 @@ class Starter:
             return self._homes.choose(channel, request) if self._homes else ""
 
         if request.prompt.startswith(issues.QUERY.encode()):
-            self._reload_variables()  # it needs the token
+            self._reload_variables()  # it needs the token, or keeps secrets out of a patch
         return start_query(source, request, choose_home, on_over)
 
     def _refuse_continuation(self, request: PrepareRequest) -> str | None:

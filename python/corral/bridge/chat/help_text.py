@@ -3,7 +3,16 @@
 from typing import Final
 
 from corral.bridge.ports import Card
-from corral.core.chat.commands import COMMANDS, ISSUE, ISSUES, PULLS, AgentKind, Command, Group
+from corral.core.chat.commands import (
+    COMMANDS,
+    DROP,
+    ISSUE,
+    ISSUES,
+    PULLS,
+    AgentKind,
+    Command,
+    Group,
+)
 
 _IN_DIRECT_CHAT: Final = "Just write to me."
 _IN_GROUP: Final = "Mention `{handle}`, or reply to me."
@@ -19,7 +28,7 @@ def format_help(handle: str, card: Card | None, *, is_direct: bool) -> str:
     if not (card and card.follows_pulls):
         missing += (PULLS.name,)
     if not (card and card.issue_processes):
-        missing += (ISSUE.name, ISSUES.name)
+        missing += (ISSUE.name, ISSUES.name, DROP.name)
     offered = [
         command
         for command in COMMANDS

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.chat import issue_replies, keywords, stop_phrases
+from corral.bridge.chat import drop_arguments, drop_texts, issue_replies, keywords, stop_phrases
 from corral.bridge.chat.room_text import split_issue_command
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
@@ -254,6 +254,10 @@ async def _resolve_command(
         return _resolve_issue(facts, request)
     if intent.command is commands.ISSUES and (argument := facts.typed.parsed.calls[0].argument):
         return typos.make_hint(facts, request.ghost, issue_arguments.offer_command(argument))
+    if intent.command is commands.DROP:
+        if request.attachments or drop_arguments.parse_command(request.text) is None:
+            return typos.make_hint(facts, request.ghost, drop_texts.USAGE)
+        return replace(RoomNotice.in_reply(NoticeKind.DROP, request), command=request)
     if intent.command in schedule_commands.COMMANDS:
         if is_creation(request.text):
             request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)

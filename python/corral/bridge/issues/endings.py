@@ -98,7 +98,7 @@ async def wait_for_budget(connection: Connection, task: IssueTask, note: str = "
 async def _summarise(connection: Connection, ghost: str) -> None:
     rows = {row["task_id"]: row for row in await connection.fetch(SQL["summarise"], ghost)}
     for tasks in group_by_chat(list(map(IssueTask.of, rows.values()))):
-        if all(task.reason in (Ending.STOPPED, Ending.WITHDRAWN) for task in tasks):
+        if all(task.reason in (Ending.STOPPED, Ending.DROPPED, Ending.WITHDRAWN) for task in tasks):
             continue  # a person has ended them all
         own_rows = [rows[task.task_id] for task in tasks]
         amount = sum(row["cost"] for row in own_rows)

@@ -19,6 +19,7 @@ NO_TASKS: Final = "No issue tasks in the last week. `!issue 12` starts one."
 # These leave nothing to decide.
 _SETTLED: Final = (
     Ending.STOPPED,
+    Ending.DROPPED,
     Ending.WITHDRAWN,
     Obstacle.CLOSED,
     Obstacle.UNLABELLED,

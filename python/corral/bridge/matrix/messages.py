@@ -14,7 +14,7 @@ from corral.bridge.matrix import markdown
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.matrix.render_budget import RenderBudget, TooComplexError
 from corral.bridge.origins import RULES_OF
-from corral.bridge.ports import Artifact, Content, Place
+from corral.bridge.ports import Artifact, Content, Place, Uploaded
 from corral.core.citations import replace_citations
 
 OUR_ID: Final = "corral.id"
@@ -323,6 +323,14 @@ def add_notification(notice: Content, user: str, *, plain: bool) -> Content:
     kept = {key: value for key, value in notice.items() if key not in dropped}
     mentions = {"user_ids": [user]} if user else {}
     return _without_room_ping(kept | {"msgtype": "m.text", "m.mentions": mentions})
+
+
+def add_file_key(content: Content, uploaded: Uploaded) -> Content:
+    """Give the event of an encrypted file its address in `file`, together with its key."""
+    if uploaded.file is None:
+        return content
+    without_url = {key: value for key, value in content.items() if key != "url"}
+    return without_url | {"file": uploaded.file}
 
 
 def waiting_sign(event_id: str) -> Content:

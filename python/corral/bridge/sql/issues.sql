@@ -70,3 +70,10 @@ SELECT * FROM bridge_issues WHERE room_id = $1 AND owner = $2 AND state <> 'ende
 UPDATE bridge_issues
    SET room_id = $3, thread_root = NULL, context_key = $3 || E'\n' || split_part(context_key, E'\n', 2)
  WHERE room_id = $1 AND ghost = $2;
+
+-- name: is_being_dropped
+-- Whether an open `!drop` has chosen task $1, or is about to.
+SELECT EXISTS (SELECT FROM bridge_issues AS i JOIN bridge_drops AS d USING (number)
+                 JOIN bridge_room_notices AS n USING (notice_id)
+                WHERE i.task_id = $1 AND n.done_at IS NULL AND n.kind = 'drop'
+                  AND coalesce(i.task_id = ANY (d.task_ids), i.owner = n.sender));

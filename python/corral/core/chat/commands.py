@@ -253,6 +253,14 @@ ISSUES: Final = Command(
     group=Group.WORK,
     help="list the issue tasks",
 )
+DROP: Final = Command(
+    spellings=("!drop",),
+    follows=Follows.TEXT,
+    agents=_ACP,
+    group=Group.WORK,
+    usage="`!drop 12`",
+    help="stop an issue's task, get its patch, and delete its clones",
+)
 PULLS: Final = Command(
     spellings=("!pulls",),
     agents=_ACP,

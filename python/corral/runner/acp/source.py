@@ -80,16 +80,16 @@ class AcpSource:
         )
         self._activity = activity
         directory = channels / f"checkouts-{agent}" / name
-        self._checkouts = Checkouts(
+        self.checkouts = Checkouts(
             plan, directory, launcher, self.roster.is_busy, self.roster.vacate
         )
-        self.git = self._checkouts.git
-        self.projects = Projects(plan, self._checkouts, agent, _find_identity)
+        self.git = self.checkouts.git
+        self.projects = Projects(plan, self.checkouts, agent, _find_identity)
         self.retention = Retention(
             agent, name, channels, self.roster.has_process, self.roster.has_work, launcher.homes
         )
         self.retention.on_sweep = self._purge_expired
-        self._checkouts.is_expendable = self._is_expendable
+        self.checkouts.is_expendable = self._is_expendable
         self.pushes: PushReports | None = None
         self.follower: Follower | None = None
         self.check_runner: CheckRunner | None = None
@@ -116,7 +116,7 @@ class AcpSource:
 
     def _purge_expired(self) -> None:
         self.work.purge()
-        self._checkouts.purge_expired()
+        self.checkouts.purge_expired()
 
     def _is_expendable(self, channel: Channel, project: str) -> bool:
         """Whether a conversation was a single run or an issue task, or its pull request ended."""
@@ -179,7 +179,7 @@ class AcpSource:
     def leaders(self) -> set[int]:
         """Pids that only their own conversation may reap."""
         processes = [conversation.connection.process for conversation in self.roster.list_live()]
-        return self._checkouts.leaders | {process.pid for process in processes if process}
+        return self.checkouts.leaders | {process.pid for process in processes if process}
 
     def find_conversation(self, session: str) -> Conversation | None:
         return self.roster.open.get(session)
@@ -248,7 +248,7 @@ class AcpSource:
             self.work.flush_marks()
 
     async def list_clones(self, *, sizes: bool = False) -> list[Clone]:
-        return await self._checkouts.list_clones(sizes=sizes)
+        return await self.checkouts.list_clones(sizes=sizes)
 
 
 async def _find_identity(git: Git, route: ForgeRoute) -> tuple[str, str]:

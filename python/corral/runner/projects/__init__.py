@@ -9,6 +9,7 @@ Start at `projects`, which chooses the place, after `rights` has checked the age
     lineage              the records of the conversations that replace each other through `!new`
     environment_script   a project's script, which the program `sourcing` runs
     diffs                finds the changes for `!diff`
+    omissions            names the work that no patch can have, for `!drop`
     attachments          decides which files a reply may attach
 
 `repositories` runs git for them, and `regular_files` reads a file that somebody else can swap.

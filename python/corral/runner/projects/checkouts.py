@@ -11,7 +11,7 @@ import os
 import secrets
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -153,6 +153,26 @@ class Checkouts:
             return ", ".join(await list_work(self.git, checkout))
         except CommandError:
             return UNKNOWN_WORK
+
+    async def is_all_pushed(self, checkout: Path, project: str) -> bool:
+        """Whether a clone has no unfinished work, and the remote confirms what it has pushed."""
+        if await self.describe_work(checkout):
+            return False
+        deadline_s = asyncio.get_running_loop().time() + REMOTE_TIMEOUT_S
+        return await self._confirm_pushes(checkout, project, deadline_s)
+
+    async def discard(self, checkout: Path, versions: Collection[str]) -> None:
+        """Delete a clone with all its work, if it is idle and still has one of these versions."""
+        from corral.runner.projects.clones.versions import compute_version
+
+        while checkout in self._places.removing:
+            await self._places.wait_for_removal()
+        with self._places.claim(checkout):
+            self._used.discard(checkout)
+            await record_pushed_branch(self.git, checkout)
+            is_unchanged = await compute_version(checkout) in versions
+            if is_unchanged and not (checkout in self._used or self._is_busy(checkout)):
+                await self._delete(checkout)
 
     async def read_branch(self, checkout: Path) -> str:
         """Return the branch that is checked out, or "" if git names none."""
@@ -319,13 +339,17 @@ class Checkouts:
         if await self.describe_work(checkout) or checkout in self._used or self._is_busy(checkout):
             self.kept_files.discard(kept)
             return False
+        await self._delete(checkout)
+        return True
+
+    async def _delete(self, checkout: Path) -> None:
+        """The clone loses its name before the first `await`, so the caller's checks still hold."""
         with contextlib.suppress(FileNotFoundError):  # the operator has just deleted it
             checkout.rename(self._new_temporary_path())  # noqa: ASYNC240  atomic with the check
         crashpoint(crashpoints.REMOVING)
         remove_manifest(checkout)
         _log.info("checkout_removed", path=str(checkout))
         await self._remove_leftovers()
-        return True
 
     async def _keep_files(self, checkout: Path, entry: Path, kept: Path) -> bool:
         """Store a clone's ignored files under a record. Return whether it may be removed."""

@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from corral.core.wire import issue_pulls, issue_terms, issues, pulls, work
+from corral.core.wire import issue_drops, issue_pulls, issue_terms, issues, pulls, work
 from corral.runner.acp.session import task_terms
 from corral.runner.acp.source import AcpSource
 from corral.runner.protocol.messages import PrepareRequest
@@ -47,6 +47,12 @@ def start_query(
         ]
         search = partial(find_pulls, source.plan, source.git, pull_query, channels)
         return ReportRun(search, issue_pulls.PullReport.encode, on_over)
+    drop_query = issue_drops.decode_query(request.prompt.decode(errors="replace"))
+    if drop_query and len(request.origin.conversations) == 1:
+        from corral.runner.runs.drop_run import DropRun
+
+        session = session_id(source.agent, request.source, request.origin.conversations[0].encode())
+        return DropRun(source, replace(request, session=session), drop_query, on_over)
     query = work.decode_query(request.prompt)
     if query is None or not request.origin.conversations:
         return None

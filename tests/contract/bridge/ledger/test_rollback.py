@@ -133,6 +133,21 @@ async def test_issue_tasks_whose_queue_is_paused(chat, backlog, roll_back):
     assert count_posts(seen, "All 2 issue tasks have ended") == 1
 
 
+@kind("bridge/drops")
+async def test_a_drop_that_waits_for_its_agent(chat, backlog, roll_back):
+    async def never_respond(_sent):
+        await asyncio.Event().wait()
+
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await backlog.settle()
+    chat.agent.send = never_respond
+    await chat.write("!drop 1", room=DIRECT)
+    await chat.wait_for_row("SELECT task_ids FROM bridge_drops")
+    seen = await roll_back()
+    assert count_posts(seen, "Its clone may still exist.") == 1
+
+
 @kind("bridge/pull_checks")
 async def test_a_summary_that_waits_for_the_forge(chat, backlog, roll_back):
     async def lose_task(_agent, _task_id):

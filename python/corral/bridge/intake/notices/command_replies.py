@@ -10,13 +10,14 @@ from typing import Any, Final
 
 from corral.bridge import wait_causes
 from corral.bridge.a2a.agent_cards import AgentCards
+from corral.bridge.chat import drop_texts
 from corral.bridge.chat.help_text import format_help
 from corral.bridge.context_keys import find_task
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.issues import lists
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.issue_tasks import issue_commands
+from corral.bridge.ledger.issue_tasks import drops, issue_commands
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.bridge.ledger.queue.waits import Waits
 from corral.bridge.ledger.schedules.edits import COMMAND_EDITED
@@ -142,6 +143,8 @@ async def _list_requests(call: Invocation) -> str:
     jobs = await call.waits.list_room(call.ledger, call.room_id)
     tasks = await call.ledger.fetch(issue_commands.SQL["list_waiting"], call.room_id)
     waiting = lists.format_waiting([task["number"] for task in tasks])
+    dropping = await call.ledger.fetch(drops.SQL["list_open"], call.room_id)
+    waiting = join_paragraphs(waiting, drop_texts.format_open([row["number"] for row in dropping]))
     if waiting and not jobs:
         return waiting
     return join_paragraphs(format_status(jobs, call.agents), waiting)

@@ -23,6 +23,7 @@ from corral.bridge.intake.notices.command_replies import AgentProfile, Invocatio
 from corral.bridge.intake.notices.pull_overview import PullOverview
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.issues.command import IssueCommand
+from corral.bridge.issues.drops.command import DropCommand
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_commands
 from corral.bridge.ledger.operators import offers
@@ -92,6 +93,7 @@ class RoomNotices:
     _asking: dict[str, asyncio.Task[str | Problem | None]] = field(default_factory=dict)
     pulls: PullOverview | None = None
     issue_command: IssueCommand | None = None
+    drop_command: DropCommand | None = None
     time_zone: str = "UTC"
 
     async def run(self, active: asyncio.Event) -> None:
@@ -235,6 +237,8 @@ class RoomNotices:
         """Return the notice's Markdown, or None if it has nothing to post."""
         if self.issue_command is not None and row["command"] is not None:
             return await self._wait_for_agents(row, self.issue_command.run)
+        if self.drop_command is not None and row["kind"] == NoticeKind.DROP:
+            return await self._wait_for_agents(row, self.drop_command.run)
         if row["body"] is not None:
             if asking := self._asking.pop(row["notice_id"], None):  # it has its reply, or a stop's
                 asking.cancel()

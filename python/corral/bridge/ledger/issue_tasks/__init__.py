@@ -2,6 +2,7 @@
 
 issues           a task's row and its states
 issue_commands   an `!issue` whose tasks are not yet accepted
+drops            a `!drop` that has no reply yet
 issue_runs       what a task may wait for, and how many run at once
 queue_pauses     a shared fault, for which an agent's or a project's tasks wait
 pull_checks      what is known about a pull request that no result has named

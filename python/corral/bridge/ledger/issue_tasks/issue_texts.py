@@ -40,6 +40,7 @@ _OBSTACLES: Final[Mapping[str, str]] = {
 }
 _ENDINGS: Final[Mapping[str, str]] = {
     Ending.STOPPED: "stopped",
+    Ending.DROPPED: "dropped",
     Reason.ANSWERED: "the agent replied without opening one",
     Kind.TASK_CAP: "it reached its cost cap",
     Kind.BUDGET: "a daily budget ran out",
@@ -94,7 +95,9 @@ def describe_outcome(task: IssueTask) -> str:
     elif reason in _OBSTACLES and not task.pull_number:
         return f"not started, because {_OBSTACLES[reason]}"
     if not task.pull_number:
-        return ending if reason == Ending.STOPPED else f"no pull request: {ending}"
+        return (
+            ending if reason in (Ending.STOPPED, Ending.DROPPED) else f"no pull request: {ending}"
+        )
     name = f"pull request {task.pull_number}"
     if _URL.fullmatch(task.pull_url or ""):
         name = f"[{name}]({task.pull_url})"

@@ -40,6 +40,7 @@ class Ending(StrEnum):
 
     STOPPED = "stopped"
     WITHDRAWN = "withdrawn"  # its label was removed while it waited
+    DROPPED = "dropped"  # `!drop` has deleted its clones since it ended
     EXPIRED = "expired"  # it has waited for a week
     KEPT_FAILING = "kept_failing"  # its starts have failed while other tasks worked
 
@@ -194,6 +195,8 @@ async def _find_stopped(connection: Connection, request: IssueRequest) -> IssueT
     issue = (request.ghost, request.repository, request.number)
     row = await connection.fetchrow(SQL["read_last"], *issue, request.room_id, request.owner)
     if row is None or row["reason"] != Ending.STOPPED or row["project"] != request.project:
+        return None
+    if await connection.fetchval(SQL["is_being_dropped"], row["task_id"]):
         return None
     return IssueTask.of(row)
 

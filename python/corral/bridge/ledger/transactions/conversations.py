@@ -21,7 +21,7 @@ from corral.bridge.incoming import (
 )
 from corral.bridge.ledger import background
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.issue_tasks import issue_commands, issues
+from corral.bridge.ledger.issue_tasks import drops, issue_commands, issues
 from corral.bridge.ledger.queue import automatic_retries, dependents, kinds, steering
 from corral.bridge.ledger.schedules import commands, edits, retries, store
 from corral.bridge.ledger.transactions import pull_stops, stops
@@ -301,20 +301,27 @@ def _list_later_jobs(plan: Plan, notice: RoomNotice) -> list[str]:
     return [job.job_id for job in plan.jobs if job.mention.position >= notice.position]
 
 
+async def _apply_command(
+    connection: Connection, notice: RoomNotice, command: Mention, limits: ScheduleLimits
+) -> None:
+    if notice.kind == NoticeKind.ISSUE:
+        await issue_commands.store(connection, notice.notice_id, command)
+    elif notice.kind == NoticeKind.DROP:
+        await drops.store(connection, notice, command.text)
+    elif notice.edited_ms is not None:
+        await edits.apply_edit(connection, notice.notice_id, command, notice.edited_ms, limits)
+    else:
+        await commands.apply_command(
+            connection, notice.notice_id, command, limits, by_power=notice.by_power
+        )
+
+
 async def _apply(
     connection: Connection, notice: RoomNotice, plan: Plan, limits: ScheduleLimits
 ) -> None:
     """Jobs are locked before contexts, in the same order as a worker locks them."""
-    if notice.command and notice.kind == NoticeKind.ISSUE:
-        await issue_commands.store(connection, notice.notice_id, notice.command)
-    elif notice.command and notice.edited_ms is not None:
-        await edits.apply_edit(
-            connection, notice.notice_id, notice.command, notice.edited_ms, limits
-        )
-    elif notice.command:
-        await commands.apply_command(
-            connection, notice.notice_id, notice.command, limits, by_power=notice.by_power
-        )
+    if notice.command:
+        await _apply_command(connection, notice, notice.command, limits)
     elif notice.kind == NoticeKind.NOTHING_TO_CANCEL:
         await retries.cancel_retries(connection, notice)
     elif notice.kind == NoticeKind.PULL_STOP:

@@ -14,7 +14,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import ControlKind
 from corral.bridge.incoming import NoticeKind, RoomNotice
 from corral.bridge.ledger import background
-from corral.bridge.ledger.issue_tasks import issue_commands, issues
+from corral.bridge.ledger.issue_tasks import drops, issue_commands, issues
 from corral.bridge.ledger.issue_tasks.issues import IssueTask, IssueTaskState
 from corral.bridge.ledger.queue import dependents, steering
 from corral.bridge.ledger.schedules import retries
@@ -61,7 +61,25 @@ async def _stop_task(connection: Connection, stop: RoomNotice, task: IssueTask) 
     else:
         paragraphs = [stop_texts.format_issue_ended(task.number)]
     has_no_job = task.state == IssueTaskState.ENDED or task.is_paused
-    if task.job_id and has_no_job:  # a cancelled job ends its own work
+    if has_no_job:  # a cancelled job ends its own work
+        await _stop_background_work(connection, stop, task)
+    for pull in await connection.fetch(SQL["stop_pulls"], task.ghost, task.context_id):
+        await cancel_jobs(connection, stop, pull=pull["pull"])
+        paragraphs.append(pull_texts.format_stop(pull["number"]))
+    return join_paragraphs(*paragraphs)
+
+
+async def stop_conversation(connection: Connection, stop: RoomNotice, task: IssueTask) -> None:
+    """Stop all that works in a task's clones. An ended task's pull request keeps its follow-ups."""
+    if task.state != IssueTaskState.ENDED:
+        await _stop_task(connection, stop, task)
+        return
+    await cancel_jobs(connection, stop, context_id=task.context_id)
+    await _stop_background_work(connection, stop, task)
+
+
+async def _stop_background_work(connection: Connection, stop: RoomNotice, task: IssueTask) -> None:
+    if task.job_id:
         owner = background.Owner(
             room_id=task.room_id,
             ghost=task.ghost,
@@ -70,10 +88,6 @@ async def _stop_task(connection: Connection, stop: RoomNotice, task: IssueTask) 
             task=task.job_id,
         )
         await background.queue_stop(NoticeKind.TASK_STOPPED, stop.notice_id, owner, connection)
-    for pull in await connection.fetch(SQL["stop_pulls"], task.ghost, task.context_id):
-        await cancel_jobs(connection, stop, pull=pull["pull"])
-        paragraphs.append(pull_texts.format_stop(pull["number"]))
-    return join_paragraphs(*paragraphs)
 
 
 async def stop_all(connection: Connection, stop: RoomNotice, later: Sequence[str]) -> None:
@@ -86,6 +100,7 @@ async def stop_all(connection: Connection, stop: RoomNotice, later: Sequence[str
         connection, stop, room_id=stop.room_id, sender=stop.sender, later=later
     )
     commands = await issue_commands.drop(connection, stop.room_id, stop.sender)
+    commands = join_paragraphs(commands, await drops.stop(connection, stop.room_id, stop.sender))
     if not (timed_retries or commands or tasks or jobs):
         await connection.execute(SQL["make_bare"], stop.notice_id)
         return

@@ -153,3 +153,16 @@ CREATE FUNCTION bridge_has_pause_ended(pause bridge_queue_pauses) RETURNS boolea
       FROM bridge_issues
      WHERE ghost = pause.ghost AND project = coalesce(pause.project, project) AND NOT summarised
 $$;
+
+-- A `!drop`. It is open while its notice has the kind `drop`.
+CREATE TABLE bridge_drops (
+    notice_id     text    PRIMARY KEY REFERENCES bridge_room_notices ON DELETE CASCADE,
+    number        integer NOT NULL,
+    project       text    NOT NULL,  -- empty: any
+    is_confirmed  boolean NOT NULL,  -- with "anyway"
+    by_power      boolean NOT NULL,  -- its sender may stop other people's tasks in its room
+    task_ids      text[],  -- NULL until they are chosen and stopped
+    spares_others boolean NOT NULL DEFAULT false,  -- the issue has tasks that its sender may not stop
+    asked         text[]  NOT NULL DEFAULT '{}',  -- digests of the work that its reply asks about
+    asked_at      timestamptz
+);

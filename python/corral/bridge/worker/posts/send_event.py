@@ -308,8 +308,4 @@ async def prepare_artifact(
         notice = run.contents.answer(where, text, failed=False, our_id=txn_id)[0]
         return {**notice, REFUSED_UPLOAD: uploaded}
     content = run.contents.artifact(where, artifact, uploaded.uri, our_id=txn_id)
-    if uploaded.file is None:
-        return content
-    # An encrypted file has its address in `file`, together with its key.
-    without_url = {key: value for key, value in content.items() if key != "url"}
-    return without_url | {"file": uploaded.file}
+    return messages.add_file_key(content, uploaded)

@@ -9,5 +9,6 @@ published_packs    keeps the pack of published history that such clones have in 
 safeguards         copies the source's hooks, ignore patterns and deny rules
 ignored_files      copies the files that `copy_ignored` names
 manifests          records what the clone lacked and got
+versions           tells whether a clone has changed, before `!drop` deletes it
 follow_up_clones   brings a follow-up's clone to its pull request's latest commit
 """

@@ -76,6 +76,9 @@ class Patch:
                 self.withheld[change.path] = str(error)
                 if change.new_mode == ABSENT:
                     self._withheld_lines.update(self._blobs.get(change.old_id, b"").splitlines())
+        return self.join_parts()
+
+    def join_parts(self) -> bytes:
         return b"".join(self.parts[path].text for path in sorted(self.parts))
 
     async def _add_change(self, change: Change) -> None:

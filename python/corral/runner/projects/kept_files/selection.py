@@ -18,7 +18,7 @@ FILES_MAX = 20_000
 ENTRIES_MAX = 200_000  # files and folders that are looked at
 NOT_REGULAR: Final = "a link or special file"
 UNREADABLE: Final = "unreadable"
-_DEPENDENCIES: Final = "dependencies or a cache"
+DEPENDENCIES: Final = "dependencies or a cache"
 _DEPENDENCY_FOLDERS: Final = frozenset((
     "node_modules", "bower_components", ".pnpm-store", ".yarn", ".npm", ".turbo", ".parcel-cache",
     ".next", ".nuxt", ".svelte-kit", ".venv", "venv", "site-packages", "__pypackages__", ".eggs",
@@ -62,7 +62,7 @@ async def select_files(git: Git, checkout: Path, copies: Collection[str]) -> Sel
         else:
             selection.files.append(name)
     # The note shows only the first few, so what can be installed again comes last.
-    selection.left_out |= search.left_out | dict.fromkeys(search.dependencies, _DEPENDENCIES)
+    selection.left_out |= search.left_out | dict.fromkeys(search.dependencies, DEPENDENCIES)
     return selection
 
 

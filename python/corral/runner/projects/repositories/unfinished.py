@@ -16,7 +16,7 @@ _STATUS = (
     "--untracked-files=normal",
     "--ignore-submodules=none",
 )
-_UNPUSHED = (f"--exclude={FETCHED_REFS}/*", "--all", "--not", "--remotes", f"--glob={CLONED_REFS}")
+UNPUSHED = (f"--exclude={FETCHED_REFS}/*", "--all", "--not", "--remotes", f"--glob={CLONED_REFS}")
 _SUBMODULE_ENTRY = re.compile(r"(?:\A|\0)160000 [^\t]*\t([^\0]+)")
 
 
@@ -25,7 +25,7 @@ async def list_work(git: Git, checkout: Path) -> list[str]:
     work = []
     if changes := await git.run_in(checkout, *_STATUS):
         work.append(_count_lines(changes, "uncommitted change"))
-    if commits := await git.run_in(checkout, "rev-list", "--exclude=refs/stash", *_UNPUSHED):
+    if commits := await git.run_in(checkout, "rev-list", "--exclude=refs/stash", *UNPUSHED):
         work.append(_count_lines(commits, "unpushed commit"))
     if await git.run_in(checkout, "for-each-ref", "refs/stash"):
         work.append("a stash")
@@ -76,7 +76,7 @@ async def _has_submodule_work(git: Git, checkout: Path) -> bool:
             repositories.update((own, *_list_repositories(own / "modules")))
             trees.append(tree)
     for repository in repositories:
-        unpushed = (f"--git-dir={repository}", "--work-tree=.", "rev-list", "-1", *_UNPUSHED)
+        unpushed = (f"--git-dir={repository}", "--work-tree=.", "rev-list", "-1", *UNPUSHED)
         if _contains(repository, "worktrees") or await git.run_in(checkout, *unpushed):
             return True
     return False
