@@ -161,8 +161,13 @@ class Checkouts:
         deadline_s = asyncio.get_running_loop().time() + REMOTE_TIMEOUT_S
         return await self._confirm_pushes(checkout, project, deadline_s)
 
-    async def discard(self, checkout: Path, versions: Collection[str]) -> None:
-        """Delete a clone with all its work, if it is idle and still has one of these versions."""
+    async def discard(self, checkouts: Collection[Path], versions: Collection[str]) -> None:
+        """Delete each clone with all its work, if it is idle and still has one of the versions."""
+        await self._remove_leftovers()  # a kill may have interrupted the same request
+        for checkout in checkouts:
+            await self._discard_if_unchanged(checkout, versions)
+
+    async def _discard_if_unchanged(self, checkout: Path, versions: Collection[str]) -> None:
         from corral.runner.projects.clones.versions import compute_version
 
         while checkout in self._places.removing:

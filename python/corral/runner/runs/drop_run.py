@@ -74,8 +74,7 @@ class DropRun(DiffRun):
         for checkout in clones:
             await roster.vacate(checkout)  # an agent may write as it exits
         if self._query.delete:
-            for checkout in clones:
-                await self._source.checkouts.discard(checkout, self._query.delete)
+            await self._source.checkouts.discard(clones, self._query.delete)
             clones = self._list_clones()
         # These come first, so a change during the comparison prevents the deletion too.
         versions = tuple([await compute_version(checkout) for checkout in clones])

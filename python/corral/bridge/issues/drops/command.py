@@ -12,6 +12,7 @@ from corral.bridge.chat.drop_arguments import DropArguments
 from corral.bridge.issues.drops import choice
 from corral.bridge.issues.drops.posts import HomeserverError, WorkPost
 from corral.bridge.issues.drops.work import DropError, Work, ask_runner
+from corral.bridge.ledger.issue_tasks import issue_runs
 from corral.bridge.ledger.issue_tasks.drops import SQL
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.bridge.ledger.queue import unprompted
@@ -91,6 +92,8 @@ class DropCommand:
         async with unprompted.open_locked(ledger) as connection:
             if reply.is_dropped:
                 await connection.execute(SQL["mark_dropped"], drop["task_ids"])
+                for ghost in {task.ghost for task in tasks}:
+                    await connection.execute(issue_runs.SQL["offer_clone"], ghost)
             await connection.execute(SQL["finish"], notice_id, text, reply.asked)
         crashpoint(crashpoints.DROP_FINISHED)
 
