@@ -173,13 +173,12 @@ class IssueTasks:
                 repeated = instructions if is_retry else ""
                 return Start(os.fsencode(join_paragraphs(text, repeated)))
         self._open_hint(assignment.project).confirm(assignment.number)
-        found = await self._find_obstacle(channel, assignment)
-        if found.obstacle:
+        if found := await self._find_obstacle(channel, assignment):
             return Start(refusal=report_obstacle(found))
         channel.write_record(records.ISSUE, record | {"task": request.origin.task}, flush=True)
         return Start(os.fsencode(join_paragraphs(instructions, text)))
 
-    async def _find_obstacle(self, channel: Channel, assignment: Assignment) -> Result:
+    async def _find_obstacle(self, channel: Channel, assignment: Assignment) -> Result | None:
         project = channel.read_record(records.PROJECT).get("name", "")
         route = self._plan.forges.get(project)
         if route is None or identify_repository(route) != assignment.repository:
@@ -193,7 +192,7 @@ class IssueTasks:
         if obstacle is Obstacle.UNLABELLED:
             self._on_unlabelled(project, assignment.number)
         if obstacle is not Obstacle.NO_FORGE:
-            return Result(obstacle=obstacle)
+            return Result(obstacle=obstacle) if obstacle else None
         cause = PauseCause.TOKEN if facts.is_token_refused else PauseCause.NO_FORGE
         detail = texts.format_unreadable(facts.error) if facts.error else ""
         return Result(obstacle=obstacle, cause=cause, detail=detail)

@@ -402,6 +402,9 @@ class AcpRun(BaseRun):
         assignment = self._request.origin.issue
         if assignment is None or not assignment.starts or self.ending or self._is_answer:
             return result
+        has_exited = result.outcome in (RunOutcome.EXIT_NONZERO, RunOutcome.OUTPUT_INVALID)
+        if has_exited and conversation.current.expectations is None:  # before it got the prompt
+            return add_facts(result, nothing_ran=True)
         if result.outcome != RunOutcome.START_FAILED:
             return result
         from corral.runner.issues.setbacks import add_cause

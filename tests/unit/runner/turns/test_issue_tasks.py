@@ -292,6 +292,12 @@ def create_project(runner):
     return {"shop": create_repository(runner.folder / "origin", index="x")}
 
 
+async def test_an_agent_that_exits_before_its_prompt_has_done_no_work(runner, describe_task):
+    await runner.start(command=["/bin/false"], projects=create_project(runner))
+    result = await runner.run("Do issue 1.", **describe_task(1))
+    assert (result.outcome, result.failure.nothing_ran) == ("exit_nonzero", True)
+
+
 async def test_tasks_at_a_question_leave_their_places_to_others(runner, describe_task, clock):
     await runner.start(processes_max=1, approval_timeout_s=3600, projects=create_project(runner))
     first = await runner.run("ask execute deploy", **describe_task(1))
