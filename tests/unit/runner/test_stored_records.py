@@ -45,6 +45,13 @@ def rewrite_conversation(channel):
         channel.write_record(TYPED[name], channel.find_record(TYPED[name]), flush=False)
 
 
+def drop_new_keys(written, stored):
+    """Return what release 0.11 reads of a record, which ignores unknown keys at any depth."""
+    if not (isinstance(written, dict) and isinstance(stored, dict)):
+        return written
+    return {key: drop_new_keys(written[key], stored[key]) for key in written.keys() & stored.keys()}
+
+
 def find_parent(stored, path):
     for key in path.split("/")[:-1]:
         stored = stored[int(key) if isinstance(stored, list) else key]
@@ -61,7 +68,7 @@ def test_a_conversations_records_are_written_back_unchanged(tmp_path):
 @pytest.mark.parametrize("kind", REWRITERS)
 def test_the_followers_records_are_written_back_unchanged(kind):
     stored = RECORDED[kind]["stored"]
-    assert json.loads(json.dumps(REWRITERS[kind](stored))).items() >= stored.items()
+    assert drop_new_keys(json.loads(json.dumps(REWRITERS[kind](stored))), stored) == stored
 
 
 @pytest.mark.parametrize("kind", REWRITERS)
