@@ -1,5 +1,6 @@
 """A runner sends an issue task's unpushed work, and deletes only the clone that it has sent."""
 
+import asyncio
 import hashlib
 import os
 import subprocess
@@ -10,6 +11,7 @@ import pytest
 from corral.core.wire import attachments
 from corral.core.wire.issue_drops import DropQuery, split_reply
 from corral.core.wire.steering import STEER_ID
+from corral.local.servers.wait import until_true
 from corral.runner.projects.clones.versions import compute_version
 from corral.runner.protocol.names import session_id
 from tests.harness.forge.mocks import GIT_ENV
@@ -116,3 +118,17 @@ async def test_all_that_a_patch_leaves_out_is_named(backlog, blockbuster):
         assert named in text.partition("would lose")[2]
         run_in(clone, undo)
     assert (await ask(backlog))[0].is_whole
+
+
+@in_ci
+async def test_a_clone_stays_while_a_turn_works_in_it(backlog, blockbuster):
+    blockbuster.deactivate()
+    clone = await work(backlog, "echo one >a")
+    report, _, _ = await ask(backlog)
+    wait = "sh touch began; until [ -e go ]; do sleep 0.05; done"
+    turn = asyncio.create_task(backlog.send(1, wait, session=SESSION, starts=False, task="reply"))
+    await until_true((clone / "began").exists, 60, "the turn")
+    assert (await ask(backlog, *report.versions))[0].is_busy
+    (clone / "go").touch()
+    await turn
+    assert (clone / "a").exists()
