@@ -17,6 +17,7 @@ _RESULTS: Final = {
     OrderResult.FAILS_ON_BASE: "**The check fails on the result,** and on the base alone too.",
     OrderResult.NOT_RUN: "The result is untested, because the check was not run",
 }
+_COMPARED: Final = frozenset({Standing.ORDERED, Standing.NOT_READY, Standing.BREAKS})
 
 
 def format_orders(entries: Sequence[Entry]) -> list[str]:
@@ -53,7 +54,7 @@ def _format_group(places: Mapping[int, Place]) -> str:
 
 def _format_order(order: Sequence[int]) -> str:
     if len(order) == 1:
-        return f"Only {_join(order)} is ready and merges cleanly."
+        return f"{_join(order)} merges cleanly."
     return f"These merge cleanly in this order: {_join(order)}."
 
 
@@ -71,6 +72,10 @@ def _list_conflicts(places: Mapping[int, Place]) -> list[str]:
         for other in place.conflicts_with
     }
     lines = [f"#{a} and #{b} conflict with each other." for a, b in sorted(pairs)[:PAIRS_MAX]]
+    standings = {place.standing for place in places.values()}
+    is_compared = len(places) > 1 and standings <= _COMPARED
+    if is_compared and not pairs and Standing.NOT_READY in standings:
+        lines.append("No two of them conflict.")  # which the order does not show
     if len(pairs) > PAIRS_MAX:
         lines.append(f"Further pairs that conflict: {len(pairs) - PAIRS_MAX}.")
     return lines

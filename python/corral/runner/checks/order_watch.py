@@ -28,7 +28,7 @@ FOUND: Final = register("checks.order.found", "a search has found a culprit, whi
 
 SETTLE_S = 20.0  # without a change, before a run starts
 PENDING_SETTLE_S = 120.0  # instead, while the checks of a pull request have not ended
-BASE_INTERVAL_S = 60.0  # between fetches of a base that the polls do not read
+BASE_INTERVAL_S = 60.0  # between fetches of a base that polls do not read, and after a failure
 REVIEW_INTERVAL_S = 900.0  # otherwise; a stored result may no longer count by then
 
 
@@ -104,11 +104,18 @@ class OrderWatch:
                 self._start_again(reason)
             elif self._worker and self._worker.done():
                 self._is_outdated.set()
-            has_fault = any(place.reason and not place.order for place in self.places.values())
-            is_polled = self._polled_bases and not has_fault
+            await self._wait_for_review()
+
+    async def _wait_for_review(self) -> None:
+        """Return when the base must be fetched, and the order worked out again."""
+        review_s = mono_s() + REVIEW_INTERVAL_S
+        while mono_s() < review_s:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(REVIEW_INTERVAL_S if is_polled else BASE_INTERVAL_S):
+                async with asyncio.timeout(BASE_INTERVAL_S):
                     await self._base_has_moved.wait()
+            is_untested = any(one.standing is Standing.UNTESTED for one in self.places.values())
+            if self._base_has_moved.is_set() or is_untested or not self._polled_bases:
+                return
 
     def _start_again(self, reason: str = "") -> None:
         """Withdraw what is shown, because its commits are no longer known to be current."""

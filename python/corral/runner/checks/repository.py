@@ -39,7 +39,10 @@ PAIRS_PER_CALL: Final = 30  # a check's clone waits for one call at most
 
 _COMPLETE: Final = "complete"  # this file exists once the first fetch has ended
 _ID: Final = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
-_DAMAGE: Final = re.compile(r"corrupt|bad object|is empty|unable to read|not a git repository")
+_DAMAGE: Final = re.compile(
+    r"corrupt|bad object|is empty|unable to read|not a git repository"
+    r"|exists; cannot create"  # a deleted tag is in the way of a new one
+)
 _SETTINGS: Final = (
     Setting("core.attributesFile", os.devnull),
     Setting("core.hooksPath", os.devnull),

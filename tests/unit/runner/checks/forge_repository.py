@@ -24,19 +24,23 @@ class ForgeRepository:
         self.folder = folder
         self.server = folder / "git/acme/shop.git"
         self.original = folder / "original"
+        if not self.server.exists():
+            self._create()
+        monkeypatch.setattr(repository, "LOCAL_URL", f"file://{folder}")
+        self.plan = SimpleNamespace(
+            environment={"PATH": os.environ["PATH"], "HOME": str(folder)},
+            clones_directory=None,
+            projects={"shop": {"path": str(self.original), "check": "true"}},
+            forges={"shop": {"url": "https://forge.example.org", "repository": "acme/shop"}},
+        )
+
+    def _create(self):
         self.server.mkdir(parents=True)
         run_git(self.server, "init", "-q", "-b", "main")
         (self.server / "README").write_text("shop\n")
         run_git(self.server, "add", ".")
         run_git(self.server, "commit", "-qm", "Start")
-        run_git(folder, "clone", "-q", self.server, self.original)
-        monkeypatch.setattr(repository, "LOCAL_URL", f"file://{folder}")
-        self.plan = SimpleNamespace(
-            environment={"PATH": os.environ["PATH"], "HOME": str(folder)},
-            clones_directory=None,
-            projects={"shop": {"path": str(self.original)}},
-            forges={"shop": {"url": "https://forge.example.org", "repository": "acme/shop"}},
-        )
+        run_git(self.folder, "clone", "-q", self.server, self.original)
 
     def start_runner(self):
         """Return the repositories as a new runner has them."""
