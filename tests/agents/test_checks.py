@@ -42,7 +42,7 @@ async def test_each_result_is_told_once_through_a_kill_at_each_point(lab, shop, 
         for trap in traps:
             await kill_runner(shop, trap)
         await read_post(night, TURN)
-        await alice.say(night.room, "sh git rm -q broken && ./step add mended")
+        await alice.say(night.room, "sh git rm -q broken && git commit -qm mend && ./step merge")
         await read_post(night, "The checks have passed")
 
     posts = [shown(one) for one in alice.messages(night.room, BOT)]

@@ -380,7 +380,8 @@ class Workplace:
 
     def _describe_check(self) -> list[str]:
         """Return the notes on the project's check: once for a chat, and always for a task."""
-        is_task = any(map(self.channel.has_record, (records.ISSUE, records.FOLLOW_UP)))
+        channel = self.channel
+        is_task = channel.has_record(records.ISSUE) or channel.has_record(records.FOLLOW_UP)
         command = self._project.get("check") if self._project else ""
         if not is_task and (self._knows_check or not command):
             return []
