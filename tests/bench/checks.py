@@ -101,13 +101,14 @@ async def run_on_mock(measure, *arguments, check=CHECK, is_large=False):
             await merging.runner.stop()
 
 
-async def measure_all(rounds):
+def measure_all(rounds):
+    """Each runner has its own event loop, so that none of its timers outlasts it."""
     clashing = {PARTNER: {"tax": "gone\n"}, CULPRIT: {"cart.needs": "tax\n"}}
     return {
-        "one": await run_on_mock(time_checks, rounds, is_large=True),
-        "passing": await run_on_mock(count_runs, {}),
-        "clashing": await run_on_mock(count_runs, clashing),
-        "unused": await run_on_mock(count_unused, check=""),
+        "one": asyncio.run(run_on_mock(time_checks, rounds, is_large=True)),
+        "passing": asyncio.run(run_on_mock(count_runs, {})),
+        "clashing": asyncio.run(run_on_mock(count_runs, clashing)),
+        "unused": asyncio.run(run_on_mock(count_unused, check="")),
     }
 
 
@@ -120,7 +121,7 @@ def main():
     parser = make_parser("checks", __doc__)
     parser.add_argument("--quick", action="store_true", help="5 rounds instead of 15")
     given = parser.parse_args()
-    figures = asyncio.run(measure_all(5 if given.quick else 15))
+    figures = measure_all(5 if given.quick else 15)
     passing = figures["passing"]["further_runs"]
     figures["culprit_runs"] = figures["clashing"]["further_runs"] - passing
     figures["bounds"] = judged(figures, BOUNDS)
