@@ -1,10 +1,9 @@
 """A runner with real sandboxes follows pull requests on a mock, and a person merges them."""
 
-import asyncio
-
 from corral.bridge.chat.pull_texts import format_overview
 from corral.core.clock import wall_ms
 from corral.core.wire.pulls import OrderResult, Standing
+from corral.local.servers.wait import until_async
 from corral.runner.checks import order_watch
 from corral.runner.checks.runs import CheckRunner
 from corral.runner.follow import poller, request_budget
@@ -12,7 +11,7 @@ from corral.runner.follow.records import Address, PullRecord
 from tests.unit.runner.turns.test_follow_ups import Chat
 
 WAIT_S = 240.0
-# Each line `NAME` of a file `*.needs` must be a file. So a removal breaks what needs that file.
+# A file `*.needs` names others. The check fails if one of those has the content `gone`.
 CHECK = 'for name in $(cat *.needs); do test "$(cat $name)" != gone || exit 1; done'
 _UNFINISHED = (OrderResult.PENDING, OrderResult.SEARCHING)
 
@@ -78,17 +77,15 @@ class Merging(Chat):
 
     async def wait_for_places(self, is_awaited):
         """Return the text of `!pulls`, once it has an outcome whose places, by number, fit."""
-        places = None
-        try:
-            async with asyncio.timeout(WAIT_S):
-                while True:
-                    entries = (await self.list_pulls("ada")).pulls
-                    places = {entry.number: entry.place for entry in entries}
-                    if all(map(_is_settled, places.values())) and is_awaited(places):
-                        return format_overview(entries, 0, [])
-                    await asyncio.sleep(0.2)
-        except TimeoutError:
-            raise AssertionError(f"still {entries}") from None
+
+        async def read_if_awaited():
+            entries = (await self.list_pulls("ada")).pulls
+            places = {entry.number: entry.place for entry in entries}
+            if all(map(_is_settled, places.values())) and is_awaited(places):
+                return format_overview(entries, 0, [])
+            return None
+
+        return await until_async(read_if_awaited, WAIT_S, "the merge order")
 
     async def wait_for_order(self, *numbers):
         return await self.wait_for_places(

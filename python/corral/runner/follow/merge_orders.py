@@ -82,7 +82,7 @@ class MergeOrders:
         """Return the place of each pull request that has one, by its id, as of the records now."""
         groups = group_records(self._list_records())
         stored = set(self._directory.glob("*.json"))
-        places = {}
+        places: dict[str, Place] = {}
         for group, members in groups.items():
             if len(members) > 1 or self._locate(group) in stored:
                 places |= self._update(group, members)
