@@ -11,7 +11,6 @@ import pytest
 from corral.bridge import crashpoints as points
 from corral.core import crashpoints
 from corral.local.servers.matrix_client import Person
-from corral.local.servers.wait import until_true
 from tests.agents.test_backlog import ask
 from tests.agents.test_forge import TRAP, gitea, read_post, shop
 from tests.agents.test_isolation import KEY, lab, list_options
@@ -38,6 +37,7 @@ preset = "{preset}"
 account = "{account}"
 account_password_file = "~/password"
 isolate = true
+mode = "{mode}"
 auto_continue = true
 env_files = ["~/{name}.env", "~/token"]
 sandbox_readable = ["{authority}"]
@@ -56,8 +56,12 @@ def configure(lab):
         keys.replace(f"CLAUDE_CODE_OAUTH_TOKEN={KEY}", f"OPENAI_API_KEY={KEY}"),
     )
     common = {"authority": lab.root / "tls/ca.crt"}
-    scout = AGENT.format(name="scout", preset="claude", account=BOT, project="shop", **common)
-    cody = AGENT.format(name="cody", preset="codex", account=CODY, project="store", **common)
+    scout = AGENT.format(
+        name="scout", preset="claude", account=BOT, project="shop", mode="auto", **common
+    )
+    cody = AGENT.format(
+        name="cody", preset="codex", account=CODY, project="store", mode="agent", **common
+    )
     settings = shlex.quote(f'{BRIDGE}{scout}issue_fallback = "cody"\n{cody}')
     run_script(lab, f"mkdir -m 700 ~/up; echo {settings} >~/up/corral.toml")
 
@@ -77,6 +81,10 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
     def list_codys_posts():
         return [shown(one)["body"] for one in alice.messages(rooms[CODY], CODY)]
 
+    def show_state():
+        logs = [path.read_text()[-4000:] for path in (shop.base / "logs").glob("[br]*")]
+        print(night.list_posts(), list_codys_posts(), *logs)  # noqa: T201  shown if the test fails
+
     async with Person(server.url, "cody") as cody:
         await cody.register(BOT_PASSWORD)
     write(lab.root / "model/task", "REVIEW{{allow}}")
@@ -95,13 +103,14 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
         allow_steps(shop.shell, shop.base, "--agent=scout")
         rooms = await accept_chats(alice)
         night = Night(alice, rooms[BOT], shop.base)
+        stack.callback(show_state)
         await ask(night, "!model haiku", "The model is now")
         write(limit, str(int(time.time()) + 3600))
         for trap in traps:
             trap.touch()
         assert "Model: `Haiku" in await ask(night, "!issue 1 2", "Taken")
         for trap in traps:
-            await until_true(lambda trap=trap: not trap.exists(), WAIT_S, trap.name)
+            await alice.until(lambda trap=trap: not trap.exists(), trap.name, 50)
             kill_everything(up.pid)
             up = stack.enter_context(shop.shell.up(f"--dir={shop.base}"))
         summary = "All 2 issue tasks have ended, 2 with a pull request."
@@ -110,7 +119,6 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
         limit.unlink()
         await alice.say(night.room, f"!issue {LATER}")
         assert "(Model: Haiku" in await read_post(night, "Done.")
-        print(night.list_posts(), list_codys_posts())  # noqa: T201  shown if the test fails
 
     assert sorted(pull["title"] for pull in shop.list_pulls()) == ["Fix 1", "Fix 2", "Fix 3"]
     (notice,) = (post for post in night.list_posts() if "go to cody" in post)
