@@ -50,7 +50,7 @@ def configure(lab):
     """Cody has another name for the project, and each agent has only its own key."""
     list_options(lab, "CLAUDE_CODE_OAUTH_TOKEN")
     keys = (lab.home / "keys").read_text()
-    write(lab.home / "scout.env", keys)
+    write(lab.home / "scout.env", f"{keys}CLAUDE_CODE_MAX_RETRIES=1\n")
     write(
         lab.home / "cody.env",
         keys.replace(f"CLAUDE_CODE_OAUTH_TOKEN={KEY}", f"OPENAI_API_KEY={KEY}"),
@@ -82,7 +82,8 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
         return [shown(one)["body"] for one in alice.messages(rooms[CODY], CODY)]
 
     def show_state():
-        logs = [path.read_text()[-4000:] for path in (shop.base / "logs").glob("[br]*")]
+        paths = [*shop.base.glob("logs/*"), lab.root / "model/requests.jsonl"]
+        logs = [f"\n{path.name}: {path.read_text()[-3000:]}" for path in paths if path.is_file()]
         print(night.list_posts(), list_codys_posts(), *logs)  # noqa: T201  shown if the test fails
 
     async with Person(server.url, "cody") as cody:

@@ -1,6 +1,7 @@
 """While a provider pauses the queue, each task that has not begun moves once, and runs once."""
 
 import asyncio
+import time
 from dataclasses import replace
 
 import pytest
@@ -11,14 +12,16 @@ from corral.bridge.intake.notices import room_notices
 from corral.bridge.issues import fallback
 from corral.bridge.ledger.issue_tasks.issues import Acceptance
 from corral.core import crashpoints
+from corral.core.failures.kinds import Kind
 from corral.core.wire import issue_terms
 from corral.core.wire.issue_terms import Terms
 from corral.core.wire.issues import Model
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.contract.bridge.ledger.test_issue_tasks import DUE, FOREVER, SETTINGS, backlog
+from tests.contract.bridge.ledger.test_queue_pauses import fail, faults
 
-__all__ = ["backlog"]
+__all__ = ["backlog", "faults"]
 pytestmark = pytest.mark.suite("ci")
 CODY, WITH_CODY = "@cody:example.org", "!cody:example.org"
 PAUSE = """INSERT INTO bridge_queue_pauses
@@ -116,7 +119,7 @@ async def test_tasks_move_once_after_one_notice_whatever_fails(chat, backlog, ag
     may_post.set()
     await chat.wait_for(lambda: "tasks have ended" in str(agents.list_posts(ROOM)), "the summary")
     assert agents.starts == [("cody", 1), ("cody", 2), ("cody", 3)]
-    notice, *results, summary = agents.list_posts(ROOM)
+    _pause, notice, *results, summary = agents.list_posts(ROOM)
     assert "go to cody, starting with issue 1. They run here" in notice
     assert "Model: `Mini`" in notice
     assert len(results) == 3
@@ -169,6 +172,22 @@ async def test_the_first_agent_does_the_rest_once_it_works(chat, backlog, agents
     await backlog.see_started(1, 2)
     assert agents.starts == [("cody", 1), ("scout", 2)]
     assert backlog.sent[1].chat.issue.model == "haiku"
+
+
+async def test_a_task_that_has_met_the_limit_moves_too(chat, backlog, faults, agents):
+    def lift_for_cody(point):
+        if point == points.ISSUE_MOVED:
+            faults.clear()
+
+    chat.server.set_member(ROOM, CODY)
+    faults[1] = fail(kind=Kind.USAGE_LIMIT, resets_at_ms=int(time.time() + 3600) * 1000)
+    crashpoints.set_observer(lift_for_cody)
+    await agents.start()
+    await backlog.accept(1, 2, room_id=ROOM)
+    await chat.wait_for(lambda: "tasks have ended" in str(agents.list_posts(ROOM)), "the summary")
+    await backlog.accept(3, room_id=ROOM)
+    await backlog.see_started(1, 1, 2, 3)
+    assert agents.starts == [("scout", 1), ("cody", 1), ("cody", 2), ("scout", 3)]
 
 
 @pytest.mark.parametrize("name", ["scout", "nobody"])
