@@ -65,6 +65,9 @@ async def test_a_stricter_mode_reaches_tasks_and_says_so(backlog):
     assert "plan\n\n(Model" in later
     assert REACHES_TASKS not in await write(backlog, "!mode auto")
 
+    await backlog.restart(command=["codex-acp"], environment={"INITIAL_AGENT_MODE": "read-only"})
+    assert (await read_terms(backlog, "")).mode == "read-only"
+
 
 @pytest.mark.suite("ci")
 async def test_a_moved_task_keeps_to_its_first_agents_mode_and_label(backlog, mock):

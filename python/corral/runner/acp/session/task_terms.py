@@ -11,6 +11,7 @@ from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.vendors import modes
 from corral.runner.vendors.default import Vendor
+from corral.runner.vendors.registry import find_command_vendor
 
 REACHES_TASKS: Final = (
     "It also applies to this chat's issue tasks, even those handed over earlier. "
@@ -44,7 +45,7 @@ def read_model(channel: Channel) -> Model:
 def read_terms(plan: AcpPlan, channel: Channel, place: Channel, query: TermsQuery) -> Terms:
     from corral.runner.forge.setup.identity import identify_repository
 
-    mode = plan.mode or ORDINARY_MODE
+    mode = plan.mode or _assume_mode(plan)
     for locked in place.read_record(records.LOCKS).values():
         if not modes.is_as_strict(mode, locked, Vendor()):
             mode = locked
@@ -58,6 +59,12 @@ def read_terms(plan: AcpPlan, channel: Channel, place: Channel, query: TermsQuer
     project = query.project if query.project in able else able[0]
     label = plan.projects[project].get("issue_label") or ""
     return Terms(model=read_model(channel), mode=mode, project=project, label=label)
+
+
+def _assume_mode(plan: AcpPlan) -> str:
+    """Return the mode of an agent for which the operator sets none. At most, it asks."""
+    default = find_command_vendor(plan.command).find_default_mode(plan.environment)
+    return default if modes.is_read_only(default) else ORDINARY_MODE
 
 
 def find_mode_within(limit: str, offered: Sequence[str], vendor: Vendor) -> str:
