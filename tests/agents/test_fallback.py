@@ -111,7 +111,7 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
             trap.touch()
         assert "Model: `Haiku" in await ask(night, "!issue 1 2", "Taken")
         for trap in traps:
-            await alice.until(lambda trap=trap: not trap.exists(), trap.name, 50)
+            await alice.until(lambda trap=trap: not trap.exists(), trap.name, WAIT_S)
             kill_everything(up.pid)
             up = stack.enter_context(shop.shell.up(f"--dir={shop.base}"))
         summary = "All 2 issue tasks have ended, 2 with a pull request."

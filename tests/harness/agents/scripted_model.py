@@ -34,7 +34,7 @@ and headers, as a JSON list. With 200, the error ends a stream of the Responses 
 DIRECTORY/review-outage exists, the automatic reviews of Claude and Codex fail. While DIRECTORY/task
 exists, its text begins every conversation, so `RESUME` can script one that Corral starts.
 DIRECTORY/issue-12 does so only for the task for issue 12.
-DIRECTORY/anthropic-limit is like DIRECTORY/usage-limit, but spares the other vendors.
+DIRECTORY/anthropic-limit is like DIRECTORY/usage-limit, but only for Claude, and also its titles.
 While DIRECTORY/usage holds a model's name or null, and a number of output tokens, as a JSON list,
 each response of a conversation reports those, and is logged to DIRECTORY/paid.
 
@@ -408,6 +408,9 @@ class Handler(BaseHTTPRequestHandler):
         if "APPROVAL REQUEST END" in text and self.is_review_down():
             self.send_outage(429)
             return
+        if "/messages" in self.path and (limit := directory / "anthropic-limit").exists():
+            self.send_usage_limit(int(limit.read_text()))
+            return
         if role == "housekeeping":
             self.respond(answer_housekeeping(text, task, body), body)
             return
@@ -416,8 +419,6 @@ class Handler(BaseHTTPRequestHandler):
             "outage": self.send_outage,
             "refusal": lambda fields: self.send_refusal(*fields),
         }
-        if "/messages" in self.path:
-            refusals["anthropic-limit"] = self.send_usage_limit
         for name, refuse in refusals.items():
             with contextlib.suppress(FileNotFoundError):
                 refuse(json.loads((directory / name).read_text()))
