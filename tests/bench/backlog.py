@@ -27,7 +27,7 @@ ALL_S = 500.0
 BOUNDS: Bounds = {
     "tasks, of the ideal time": (("tasks", "of_ideal"), 1.25, 1.25, False),
     "reply meanwhile, of idle": (("replies", "of_idle"), 1.5, 1.5, False),
-    "colleague's clone, of owner's": (("large_clones", "of_owner"), 1.0, 1.1, False),
+    "colleague's clone, of owner": (("large_clones", "of_owner"), 1.0, 1.0, False),
     "200 waiting tasks, CPU of 20": (("waiting", "cpu_ratio"), 1.2, 1.2, False),
     "… memory of 20": (("waiting", "memory_ratio"), 1.05, 1.05, False),
 }
