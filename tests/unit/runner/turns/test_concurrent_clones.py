@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections import defaultdict
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -30,9 +31,9 @@ class Source:
         monkeypatch.setattr(checkouts, "Git", lambda *_: git)
         monkeypatch.setattr(cloning, "create_clone", self._create_clone)
         for name in ("list_work", "record_pushed_branch"):
-            monkeypatch.setattr(checkouts, name, lambda *_: asyncio.sleep(0, []))
+            monkeypatch.setattr(checkouts, name, AsyncMock(return_value=[]))
         for name in ("_confirm_pushes", "_keep_files"):
-            monkeypatch.setattr(checkouts.Checkouts, name, lambda *_: asyncio.sleep(0, True))
+            monkeypatch.setattr(checkouts.Checkouts, name, AsyncMock(return_value=True))
         directory = folder / "checkouts-scout/a2a"
         directory.mkdir(parents=True)
         self.checkouts = checkouts.Checkouts(

@@ -1,6 +1,7 @@
 """A clone in another home than the owner's has only what the server has, or `base_branch` names."""
 
 import os
+import shutil
 import time
 
 import pytest
@@ -132,6 +133,15 @@ async def test_a_later_guest_gets_no_kept_pack_that_is_no_longer_right(runner, m
     assert_only_published(shop, await shop.enter(session="second"))
     (kept,) = list_kept_packs(shop)
     shop.run(f"cmp {kept} .git/objects/pack/{kept.name}")
+
+
+async def test_a_guest_gets_a_clone_where_git_refuses_hard_links(runner, monkeypatch):
+    monkeypatch.setattr(CloneRequest, "is_for_guest", True)
+    shop = Shop(runner)
+    refusal = "echo fatal: hardlink different from source >&2; touch ~/refused; exit 128"
+    git = f'case "$*" in *--no-hardlinks*) ;; clone*) {refusal};; esac; {shutil.which("git")} "$@"'
+    assert_only_published(shop, await shop.open(f"{PLAIN}; {PRIVATE_WORK}; hook ~/bin/git '{git}'"))
+    assert (shop.home / "refused").exists()
 
 
 @QUICK
