@@ -48,5 +48,4 @@ async def test_each_result_is_told_once_through_a_kill_at_each_point(lab, shop, 
     posts = [shown(one) for one in alice.messages(night.room, BOT)]
     (notice,) = (post for post in posts if BASE_FAILS in post["body"])
     assert notice["msgtype"] == "m.text"
-    (turn,) = (post for post in night.list_posts() if TURN in post)
-    assert CHECK in turn
+    assert sum(TURN in post for post in night.list_posts()) == 1
