@@ -33,7 +33,9 @@ NOTICES = {  # and whether each rings
     "the model's rate or usage limit is reached": False,
 }
 DISK, TOKEN, OUTAGE, LIMIT = NOTICES
-IS_QUIET = "SELECT bool_and(state = 'waiting') FROM bridge_issues"
+HOLD = """WITH held AS (UPDATE bridge_queue_pauses SET due_at = now() + interval '1 hour'
+                         WHERE (SELECT true FROM bridge_intake FOR UPDATE))
+          SELECT bool_and(state = 'waiting') FROM bridge_issues"""
 
 
 def fill_disk(lab, shop):
@@ -71,15 +73,16 @@ async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
         async with connection(Target(dsn)) as ledger:
             return await ledger.fetchval(statement)
 
-    async def probe():
-        await until_async(lambda: query(IS_QUIET), WAIT_S, "the end of each try")
-        await query(DUE)
+    async def hold_tries():
+        """Let no task try until `DUE`. One may have begun while the first query ran."""
+        for _ in range(2):
+            await until_async(lambda: query(HOLD), WAIT_S, "the end of each try")
 
     async def kill_in_probe(point):
         """Kill every process when a try reaches that point. Return the new `corral up`."""
         trap = lab.home / point
         trap.touch()
-        await probe()
+        await query(DUE)
         await until_true(lambda: not trap.exists(), WAIT_S, point)
         kill_everything(up.pid)
         return stack.enter_context(shop.shell.up(f"--dir={shop.base}"))
@@ -98,28 +101,30 @@ async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
         await alice.say(night.room, f"!issue {' '.join(map(str, ISSUES))}: {WORK}\noutage {limit}")
         await read_post(night, DISK)
 
-        await until_async(lambda: query(IS_QUIET), WAIT_S, "the first tries")
+        await hold_tries()
         revoke_token(gitea, shop.token)
         run_script(lab, f"rm {filler}", user=())
         up = await kill_in_probe(crashpoints.ISSUE_SETBACK)
         await read_post(night, TOKEN)
 
-        await until_async(lambda: query(IS_QUIET), WAIT_S, "the last try")
+        await hold_tries()
         relay.rename(relay.with_suffix(".off"))
         write(lab.home / "token", f"GH_TOKEN={gitea.create_token()}\n")
         up = await kill_in_probe(crashpoints.ISSUE_END_WRITTEN)
         await read_post(night, OUTAGE)
 
+        await hold_tries()
         relay.with_suffix(".off").rename(relay)
         up = await kill_in_probe(CLONING)
         await read_post(night, LIMIT)
+        await hold_tries()
         overview = await ask(night, "!issues", "Issue tasks:")
-        assert overview.count(f"waits, because {LIMIT}") >= len(ISSUES) - 1
+        assert overview.count(f"waits, because {LIMIT}") == len(ISSUES)
 
         limit.unlink()
-        await probe()
-        for number in ISSUES:
-            await read_post(night, f"Issue {number}: Corral gives you")
+        await query(DUE)
+        for count in ISSUES:  # no wait has to outlast the whole queue
+            await until_true(lambda count=count: len(shop.list_pulls()) >= count, WAIT_S, "a pull")
         await read_post(night, "All 8 issue tasks have ended, 8 with a pull request.")
 
     check_outcome(shop, night)
