@@ -66,23 +66,25 @@ def check_outcome(shop, night):
     assert not [post for post in night.list_posts() if "!retry" in post or "interrupted" in post]
 
 
+async def query(shop, statement):
+    postgres = shop.base / "pg"
+    dsn = PostgresServer(postgres, choose_postgres(postgres)).dsn("bridge")
+    async with connection(Target(dsn)) as ledger:
+        return await ledger.fetchval(statement)
+
+
+async def hold_tries(shop):
+    """Let no task try until `DUE`. One may have begun while the first query ran."""
+    for _ in range(2):
+        await until_async(lambda: query(shop, HOLD), WAIT_S, "the end of each try")
+
+
 async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
-    async def query(statement):
-        postgres = shop.base / "pg"
-        dsn = PostgresServer(postgres, choose_postgres(postgres)).dsn("bridge")
-        async with connection(Target(dsn)) as ledger:
-            return await ledger.fetchval(statement)
-
-    async def hold_tries():
-        """Let no task try until `DUE`. One may have begun while the first query ran."""
-        for _ in range(2):
-            await until_async(lambda: query(HOLD), WAIT_S, "the end of each try")
-
     async def kill_in_probe(point):
         """Kill every process when a try reaches that point. Return the new `corral up`."""
         trap = lab.home / point
         trap.touch()
-        await query(DUE)
+        await query(shop, DUE)
         await until_true(lambda: not trap.exists(), WAIT_S, point)
         kill_everything(up.pid)
         return stack.enter_context(shop.shell.up(f"--dir={shop.base}"))
@@ -101,28 +103,28 @@ async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
         await alice.say(night.room, f"!issue {' '.join(map(str, ISSUES))}: {WORK}\noutage {limit}")
         await read_post(night, DISK)
 
-        await hold_tries()
+        await hold_tries(shop)
         revoke_token(gitea, shop.token)
         run_script(lab, f"rm {filler}", user=())
         up = await kill_in_probe(crashpoints.ISSUE_SETBACK)
         await read_post(night, TOKEN)
 
-        await hold_tries()
+        await hold_tries(shop)
         relay.rename(relay.with_suffix(".off"))
         write(lab.home / "token", f"GH_TOKEN={gitea.create_token()}\n")
         up = await kill_in_probe(crashpoints.ISSUE_END_WRITTEN)
         await read_post(night, OUTAGE)
 
-        await hold_tries()
+        await hold_tries(shop)
         relay.with_suffix(".off").rename(relay)
         up = await kill_in_probe(CLONING)
         await read_post(night, LIMIT)
-        await hold_tries()
+        await hold_tries(shop)
         overview = await ask(night, "!issues", "Issue tasks:")
         assert overview.count(f"waits, because {LIMIT}") == len(ISSUES)
 
         limit.unlink()
-        await query(DUE)
+        await query(shop, DUE)
         for count in ISSUES:  # no wait has to outlast the whole queue
             await until_true(lambda count=count: len(shop.list_pulls()) >= count, WAIT_S, "a pull")
         await read_post(night, "All 8 issue tasks have ended, 8 with a pull request.")
