@@ -126,8 +126,8 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
     assert "in your direct chat with it" in notice
     results = [post for post in list_codys_posts() if "Done." in post]
     assert sorted(post.partition(":")[0] for post in results) == ["Issue 1", "Issue 2"]
-    assert all("(model: gpt" in post.lower() for post in results)
+    assert all("(Model: " in post and "Haiku" not in post for post in results)
     requests = [json.loads(line) for line in lines(lab.root / "model/requests.jsonl")]
-    of_tasks = {one["model"] for one in requests if "Corral gives you issue" in one["text"]}
-    (of_claude,) = (model for model in of_tasks if "claude" in model)
+    models = {one["model"] for one in requests if one["role"] != "housekeeping"}
+    (of_claude,) = (model for model in models if "claude" in model)
     assert "haiku" in of_claude
