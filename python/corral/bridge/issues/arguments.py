@@ -4,6 +4,7 @@
 | --- | --- |
 | only issues | a group without instructions |
 | issues, a colon or a dash, and text | a group with its own instructions |
+| issues in a list within instructions | a question, as they may be part of those |
 | a colon and text | the instructions of the groups just above that have none |
 | other text, below instructions | more of those |
 | anything else | a question to the sender, and nothing starts |
@@ -43,7 +44,7 @@ _WHICH_ISSUES: Final = (
 )
 _ISSUE_OR_TEXT: Final = (
     "Nothing was started. Is {number} {where} an issue to do, or part of the instructions? "
-    "Give an issue a line of its own, as in `#{number}: add tests`. "
+    "Give an issue a line of its own, like the one before: `#{number}: add tests`. "
     "Instructions in a code block stay as they are."
 )
 _WHOSE_TEXT: Final = (
@@ -82,6 +83,8 @@ _NEXT_GROUP: Final = re.compile(
     rf"|(?:[,;.]|\band|\bissue)\s(\d{{1,10}}+)){DECORATION}{{0,3}}+\s?{COLON}(?!\d)",
     re.IGNORECASE,
 )
+# A number that may be an issue, or only a step or a status code.
+_HEADING: Final = re.compile(rf"(?<![\w.:/])(\d{{1,10}}+)(?:\s?{COLON}|\s[{DASHES}]\s)(?!\d)")
 _CODE_SPAN: Final = re.compile(r"`[^`]*+`")
 _FENCE: Final = "```"
 _LINKS_MAX: Final = 4 * NUMBERS_MAX
@@ -150,7 +153,13 @@ class _UnclearError(ValueError):
 @dataclass
 class _Group:
     references: list[Reference]
+    depth: int  # the column of its line's bullet or list number, from 1; without one, 0
     lines: list[str] = field(default_factory=list)  # of its instructions; empty without a colon
+
+    def may_continue(self, depth: int) -> bool:
+        """Whether the next line may be an item of the instructions, though it names an issue."""
+        announces = "".join(self.lines).rstrip().endswith((":", "\uff1a"))
+        return announces or depth > self.depth
 
 
 class _Parser:
@@ -164,24 +173,32 @@ class _Parser:
         self._where = ""
         self._item_numbers = {0}  # of the lists so far, which may be nested
         self._is_list_open = False  # the last line has ended with a comma
+        self._is_wrapped = False  # the issues themselves are in a code block
         self._is_in_code = False
+        self._mentioned_in_code: list[int] = []  # these count if the block is never closed
 
     def read_line(self, line: str, line_number: int) -> None:
         self._where = f"in line {line_number}" if self._has_lines else "here"
         text = self._groups[-1].lines if self._groups else []
         is_fence = line.lstrip().startswith(_FENCE)
+        is_bare_fence = is_fence and not line.strip("` ")
+        if is_bare_fence and not self._is_in_code and (self._is_wrapped or not text):
+            self._is_wrapped = not self._is_wrapped
+            return
         if text and (self._is_in_code or is_fence or not line.strip()):
             self._add_text(line)
             return
-        if is_fence and not line.strip("` "):
-            return
-        scan = scan_line(self._remove_marker(line))
+        item = self._remove_marker(line)
+        depth = len(line) - len(line.lstrip()) + 1 if item.strip() != line.strip() else 0
+        scan = scan_line(item)
         text_start = _TEXT_START.match(scan.rest)
         if scan.references:
             if not (text_start or _LINE_END.match(scan.rest)):
                 question = _ISSUE_OR_TEXT if text else _WHICH_ISSUES
                 raise self._ask(question, scan.references[-1].number)
-            self._add_group(scan.references)
+            if text and self._groups[-1].may_continue(depth):
+                raise self._ask(_ISSUE_OR_TEXT, scan.references[0].number)
+            self._add_group(_Group(scan.references, depth))
             self._mentioned += scan.mentioned
             self._is_list_open = not text_start and line.rstrip().endswith(_OPEN_LIST)
         elif text:
@@ -202,7 +219,8 @@ class _Parser:
             for reference in group.references:
                 issues[reference] = join_instructions(issues.get(reference, ""), text)
         numbers = {reference.number for reference in issues}
-        mentioned = dict.fromkeys(one for one in self._mentioned if one not in numbers)
+        in_text = (*self._mentioned, *self._mentioned_in_code)
+        mentioned = dict.fromkeys(one for one in in_text if one not in numbers)
         return Arguments(issues, tuple(mentioned)) if issues else USAGE
 
     def _remove_marker(self, line: str) -> str:
@@ -223,14 +241,14 @@ class _Parser:
         self._item_numbers.add(number)
         return line[item.end() :]
 
-    def _add_group(self, references: list[Reference]) -> None:
-        self._seen.update(references)
+    def _add_group(self, group: _Group) -> None:
+        self._seen.update(group.references)
         if len(self._seen) > NUMBERS_MAX:
             raise TooManyError
         if self._is_list_open:
-            self._groups[-1].references += references
+            self._groups[-1].references += group.references
         else:
-            self._groups.append(_Group(references))
+            self._groups.append(group)
 
     def _merge_bare_groups(self) -> None:
         merged = self._groups.pop()
@@ -259,12 +277,15 @@ class _Parser:
         self._groups[-1].lines.append(text)
         if text.count(_FENCE) % 2:
             self._is_in_code = not self._is_in_code
-        if self._is_in_code:
-            return
         prose = _CODE_SPAN.sub("", text)
+        mentioned = [*find_mentions(text), *map(int, _HEADING.findall(prose))]
+        if self._is_in_code:
+            self._mentioned_in_code += mentioned
+            return
+        self._mentioned_in_code = []
         if other := _NEXT_GROUP.search(prose):
             raise self._ask(_ISSUE_OR_TEXT, int(other[1] or other[2]))
-        self._mentioned += find_mentions(text)
+        self._mentioned += mentioned
 
     def _ask(self, question: str, number: int = 0) -> _UnclearError:
         return _UnclearError(question.format(where=self._where, number=number))

@@ -20,7 +20,7 @@ _TAILS: Final = {
     Follows.NOTHING: re.compile(r"()\s*+\Z"),
     Follows.ARGUMENT: re.compile(rf"(?:[^\S\n]++([^\n]{{0,{ARGUMENT_MAX_CHARS}}}+))?\s*+\Z"),
     Follows.TEXT: re.compile(r"(?:\s++(.*+))?\Z", re.DOTALL),
-    Follows.LIST: re.compile(r"([\s:,;#(<\[\uff03\uff0c\uff1a\u200b].*+)?\Z", re.DOTALL),
+    Follows.LIST: re.compile(r"([^'\u2019].*+)?\Z", re.DOTALL),
     Follows.ANYTHING: re.compile(r"(.*+)", re.DOTALL),
     Follows.REQUEST: re.compile(r"()(?:\s++|\Z)"),
     Follows.CORRECTION: re.compile(r"()(?:[:,]?\s++|\Z)"),

@@ -27,6 +27,8 @@ def parse(text):
 def test_a_list_can_be_written_in_many_ways():
     texts = [
         ": 12 13 14",
+        "\u200e 12 13 14",
+        "`12` 13 14",
         "#12, #13,14 and 12.",
         " 12-14",
         " #12 \u2013 #14!",
@@ -58,6 +60,7 @@ def test_each_lines_text_goes_to_its_own_issues():
         " 12,\n15: a": {12: "a", 15: "a"},
         " 12\n15\n: a": {12: "a", 15: "a"},
         " 12:\n1. a\n2. b\n\n```\n404: c\n```": {12: "1. a\n2. b\n\n```\n404: c\n```"},
+        "\n```\n12: a\n13: b\n```\n14: c": {12: "a", 13: "b", 14: "c"},
         " 12: a\n12: b": {12: "a\n\nb"},
         f" {SHOP}/issues/12#note_3: at 10:30": {12: "at 10:30"},
     }
@@ -80,10 +83,18 @@ def test_what_is_ambiguous_gets_a_question():
         f" [#12]({SHOP}/issues/13)",
         f" 12 {SHOP}/wiki/13",
         " 12: a\n!model haiku",
+        *(". 12", "=12", "\n- 12: retry on\n  - 404"),
+        *(" 12: retry on\n- 404\n- 500", " 12:\n* 404: log it", f" 12: as in:\n{SHOP}/issues/13"),
     ]
     assert [text for text in texts if "?" not in str(parse(text))] == []
     assert "Is 902 in line 2 an issue" in parse(" 901: a\n902 b")
     assert parse("") == parse(":") == USAGE
+
+
+def test_a_number_that_heads_a_part_of_the_text_is_reported():
+    texts = ["a 13: b", "a\nTicket 13: b", "a\n## GH-13: b", "a, 13 - b", "a ``` b\n#13 c"]
+    assert {parse_command(f"!issue 12: {text}").mentioned for text in texts} == {(13,)}
+    assert parse_command("!issue 12: at 10:30, 3 - 1, v1.2: `x[4:]`").mentioned == ()
 
 
 def test_fifty_issues_are_the_limit():
