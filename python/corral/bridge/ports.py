@@ -294,6 +294,7 @@ class Limited:
     """HTTP 429: retry after `retry_after_ms`."""
 
     retry_after_ms: int
+    code: str = "limited"
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,7 +65,7 @@ from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.notice_setup import build_fallbacks, build_notices, make_power_check
-from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
+from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Unreachable
 from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.left_chats import LeftChats
@@ -143,10 +143,6 @@ async def open_rooms(settings: BridgeSettings) -> AsyncIterator[MatrixRooms]:
             MatrixRooms(rooms_options(settings, accounts)) as rooms,
         ):
             yield rooms
-
-
-def _error_code(problem: Problem) -> str:
-    return getattr(problem, "code", "limited")
 
 
 async def _accept_invitation(
@@ -620,7 +616,7 @@ class Bridge:
             response = await rooms.ping(new_uuid())
             if isinstance(response, Pinged):
                 break
-            code = _error_code(response)
+            code = response.code
             if code in UNSUPPORTED and await rooms.is_available():
                 _log.info("the homeserver has no appservice ping")
                 return
@@ -647,14 +643,14 @@ class Bridge:
         if problem:
             if isinstance(problem, Forbidden):
                 self._rejected_ghosts.add(ghost)
-            _log.warning("ghost not ready", ghost=ghost, code=_error_code(problem))
+            _log.warning("ghost not ready", ghost=ghost, code=problem.code)
             return False
         if problem := await rooms.update_name(ghost):
-            _log.warning("could not set the display name", ghost=ghost, code=_error_code(problem))
+            _log.warning("could not set the display name", ghost=ghost, code=problem.code)
             if isinstance(problem, Unreachable | Limited):
                 return False
         if problem := await rooms.set_avatar(ghost):
-            _log.warning("could not set the avatar", ghost=ghost, code=_error_code(problem))
+            _log.warning("could not set the avatar", ghost=ghost, code=problem.code)
         return True
 
     async def _feed_watchdog(self) -> None:

@@ -34,7 +34,7 @@ from corral.bridge.ledger.database import (
 )
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.sync import News
-from corral.bridge.ports import Forbidden, Limited, Problem
+from corral.bridge.ports import Forbidden, Problem
 from corral.bridge.scheduler.doctor import diagnose_schedules
 from corral.bridge.settings import BridgeSettings
 from corral.core.diagnosis.findings import Finding, Level
@@ -205,6 +205,4 @@ async def _probe_room(client: MatrixRooms, agent: str, room_id: str) -> str:
 
 
 def _error_code(problem: Problem | None) -> str:
-    if problem is None:
-        return ""
-    return "limited" if isinstance(problem, Limited) else problem.code
+    return problem.code if problem else ""

@@ -209,8 +209,7 @@ async def retry_request[T](
                 if not required:
                     if isinstance(response, ports.AuthFailed):
                         run.pause_peer(AuthBackoff.MATRIX)
-                    code = getattr(response, "code", "limited")
-                    raise Undeliverable(Reason.REPLY_UNDELIVERABLE, code)
+                    raise Undeliverable(Reason.REPLY_UNDELIVERABLE, response.code)
                 await _wait_out(run, response)
             case ports.Forbidden():
                 if joined or not required:
