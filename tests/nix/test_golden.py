@@ -151,6 +151,7 @@ FULL = """{
         transcriber_timeout_s = 9; audio_max_s = 9;
         projects.p = { path = "/srv/p"; checkout = "shared"; }; default_project = "p";
         projects.q = { path = "/srv/q"; base_branch = "origin/main"; copy_ignored = [ ".env" ]; };
+        projects.r = { path = "/srv/r"; check = "npm ci && echo \\${CI}"; check_timeout_s = 60; };
         linked_files = "offer"; mcp_servers.m = { command = "m"; env_files.T = "token"; };
       };
       g.runner = {
@@ -211,6 +212,13 @@ def test_every_option_reaches_the_file(full: dict[str, Any]) -> None:
         "turn_timeout_s": 30,
         "reply_max_bytes": 100,
     }
+
+
+def test_a_projects_check_reaches_the_daemon(full: dict[str, Any]) -> None:
+    file = full["agents"]["a"]["sources_json"]
+    projects = parse_sources(json.dumps(file)).sources["h"].runner.projects
+    assert (projects["r"].check, projects["r"].check_timeout_s) == ("npm ci && echo ${CI}", 60)
+    assert (projects["q"].check, projects["q"].check_timeout_s) == ("", 1800)
 
 
 def test_the_options_are_those_of_the_daemon(full: dict[str, Any]) -> None:

@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import json
 import os
+import re
 import shutil
 import tempfile
 from collections.abc import Mapping
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.core.ids import hex_id
+from corral.runner.network.git_redirects import LOCAL_URL
 from corral.runner.projects.clones.cloning import LFS_SETTINGS
 from corral.runner.projects.clones.ignored_files import IgnoredFiles
 from corral.runner.projects.clones.safeguards import append, format_pattern
@@ -23,8 +25,11 @@ from corral.runner.projects.repositories.git import Git
 from corral.runner.projects.repositories.git_settings import Setting, format_settings
 from corral.runner.projects.repositories.repository import read_repository, resolve
 from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.sandbox.confinement import OUTSIDE
 
 READ_MAX_BYTES: Final = 16 * 1024 * 1024
+_LFS_ID: Final = re.compile(r"(?m)^[0-9a-f]{64}(?= )")
+_COPY: Final = 'cd "$0"; xargs -r cp -RP --parents -t "$1"'  # the paths on its input
 
 
 def name_origin(clone: Path, route: ForgeRoute) -> None:
@@ -45,19 +50,33 @@ async def copy_ignored_files(git: Git, project: Mapping[str, Any], clone: Path) 
     return list(ignored.copied.values())
 
 
-async def copy_large_files(git: Git, project: Mapping[str, Any], clone: Path) -> None:
-    """Replace the pointers of Git LFS whose files the original has."""
-    if b"filter=lfs" not in _read(resolve(clone) / ".gitattributes"):
+async def add_large_files(
+    git: Git, project: Mapping[str, Any], clone: Path, objects: Path, route: ForgeRoute | None
+) -> None:
+    """Replace the commit's pointers of Git LFS, if the original uses that.
+
+    The files come from the original, or else from the forge. The original's other files may be
+    unpublished, and stay out. `objects` is the folder from which the clone borrows.
+    """
+    if not shutil.which("git-lfs", path=git.environment.get("PATH")):
         return
     source = await read_repository(git, project["path"], clone / ".git")
-    if not (source.has_lfs_files and shutil.which("git-lfs", path=git.environment.get("PATH"))):
+    if not source.has_lfs_files:
         return
     append(clone / ".git/config", format_settings(LFS_SETTINGS))
+    listing = await git.run_in(clone, "lfs", "ls-files", "--long", readable=[objects])
+    names = {f"objects/{oid[:2]}/{oid[2:4]}/{oid}" for oid in _LFS_ID.findall(listing)}
+    store = source.common_directory / "lfs"
+    present = _select_present(store, names)
     target = clone / ".git/lfs"
-    target.mkdir()
-    await git.run("cp", "-RH", "--", str(source.common_directory / "lfs/objects"), str(target))
-    borrowed = (clone / ".git/objects/info/alternates").read_bytes()
-    await git.run_in(clone, "lfs", "checkout", readable=[Path(os.fsdecode(borrowed).strip())])
+    target.mkdir(exist_ok=True)
+    command = ("/bin/sh", "-ec", _COPY, str(store), str(target))
+    await git.read_output(command, {}, OUTSIDE, "\n".join(present).encode())
+    if route and present != names:
+        url = f"{LOCAL_URL}/git/{route['repository']}.git"
+        await git.run_in(clone, "lfs", "pull", url, readable=[objects], connects=True, forge=route)
+    else:
+        await git.run_in(clone, "lfs", "checkout", readable=[objects])
 
 
 async def digest_files(git: Git, project: Mapping[str, Any]) -> str:
@@ -73,6 +92,10 @@ async def digest_files(git: Git, project: Mapping[str, Any]) -> str:
                 contents |= await ignored.read(pattern)
     digests = {name: hashlib.sha256(content).hexdigest() for name, content in contents.items()}
     return hex_id("corral.checks.files/1", json.dumps(digests, sort_keys=True))
+
+
+def _select_present(folder: Path, names: set[str]) -> set[str]:
+    return {name for name in names if os.path.lexists(folder / name)}
 
 
 def _read(file: Path) -> bytes:

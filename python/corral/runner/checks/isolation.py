@@ -49,14 +49,13 @@ def plan_isolation(
     name = home or OWNER_HOME
     folder = sandbox.plan.homes.folder / name / CHECK_HOME
     originals = [] if name == OWNER_HOME else list_private_folders(plan.projects.values())
-    accounts = _select_accounts(plan, folder)
+    accounts = _select_accounts(plan, sandbox)
     restricted = sandbox.replace_home(folder, originals).restrict(
         network=_narrow_network(plan, sandbox.plan.network, project),
         private=[*secret_files, *_list_private_paths(plan, accounts, sandbox.plan.user_home)],
         program=plan.command,
     )
-    variables = _select_variables(plan.environment, accounts, sandbox.list_changeable())
-    return Isolation(restricted, variables | restricted.variables)
+    return Isolation(restricted, select_variables_for_check(plan, sandbox) | restricted.variables)
 
 
 def create_home(home: Path) -> None:
@@ -77,10 +76,10 @@ def _narrow_network(plan: AcpPlan, network: NetworkPlan, project: str) -> Networ
     return replace(network, closed=tuple(map(str, closed)), uses_login=False)
 
 
-def _select_accounts(plan: AcpPlan, folder: Path) -> dict[str, str]:
+def _select_accounts(plan: AcpPlan, sandbox: Sandbox) -> dict[str, str]:
     """Return the variables that hold or choose a model's account."""
     environment = plan.environment
-    own = find_command_vendor(plan.command).list_account_variables(environment, folder)
+    own = find_command_vendor(plan.command).list_account_variables(environment, sandbox.plan.home)
     names = select_variables("|".join([ANY_PROVIDER, *own]), environment)
     for endpoint in apis.list_endpoints(plan.command, environment):
         names += [endpoint.variable, *(header.variable for header in endpoint.extra_headers)]
@@ -98,12 +97,13 @@ def _list_private_paths(plan: AcpPlan, accounts: Mapping[str, str], user_home: P
     return [path for path in paths if path.is_absolute()]
 
 
-def _select_variables(
-    environment: Mapping[str, str], accounts: Mapping[str, str], unwritable: list[Path]
-) -> dict[str, str]:
+def select_variables_for_check(plan: AcpPlan, sandbox: Sandbox) -> dict[str, str]:
+    """Return the agent's variables that every check gets."""
+    accounts = _select_accounts(plan, sandbox)
+    unwritable = sandbox.list_changeable()
     keys = Secrets(accounts)
     variables = {}
-    for name, value in environment.items():
+    for name, value in plan.environment.items():
         if name in accounts or name in (*_SOCKETS, _CREDENTIALS):
             continue
         has_copy_of_key = keys.redact_json(value) != value

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import copy
+import json
 import os
 import secrets
 from collections.abc import Callable, Sequence
@@ -15,7 +16,12 @@ from corral.core.crashpoints import crashpoint, register
 from corral.core.errors import CorralError
 from corral.core.ids import hex_id
 from corral.runner.checks import inputs
-from corral.runner.checks.isolation import Isolation, create_home, plan_isolation
+from corral.runner.checks.isolation import (
+    Isolation,
+    create_home,
+    plan_isolation,
+    select_variables_for_check,
+)
 from corral.runner.checks.outcomes import HOSTS_MAX, CheckResult, CheckState
 from corral.runner.checks.output import OutputTail
 from corral.runner.checks.repository import CheckRepository, GitError
@@ -110,9 +116,11 @@ class CheckRunner:
         return hex_id("corral.checks.inputs/1", os.fsencode(settings["check"]), files)
 
     def digest_limits(self, project: str) -> str:
-        """Return a digest of the time limit, hosts and paths, whose change may cure a failure."""
-        sandbox = self.launcher.sandbox
-        access = sorted(digest_sandbox(sandbox.plan)) if sandbox else []
+        """Return a digest of what may cure a failure: time limit, hosts, paths and variables."""
+        access = []
+        if sandbox := self.launcher.sandbox:
+            variables = select_variables_for_check(self.plan, sandbox)
+            access = [*sorted(digest_sandbox(sandbox.plan)), json.dumps(variables, sort_keys=True)]
         timeout_s = self.plan.projects[project]["check_timeout_s"]
         return hex_id("corral.checks.limits/1", str(timeout_s), *access)
 
@@ -192,9 +200,10 @@ class _Run:
         make_private(self._clone.parent)
         self._clone.mkdir(mode=0o700)  # an earlier run's files would make this one untrue
         await repository.clone(commit, self._clone)
-        if route := self._runner.plan.forges.get(self._name):
+        route = self._runner.plan.forges.get(self._name)
+        if route:
             inputs.name_origin(self._clone, route)
-        await inputs.copy_large_files(git, self._project, self._clone)
+        await inputs.add_large_files(git, self._project, self._clone, repository.objects, route)
         self.secrets.reload()
         self.secrets.add_private_texts(
             await inputs.copy_ignored_files(git, self._project, self._clone)

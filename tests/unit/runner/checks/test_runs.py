@@ -14,10 +14,14 @@ from corral.local.servers.wait import until_true
 from corral.runner.checks.outcomes import OUTPUT_MAX_BYTES, CheckState
 from corral.runner.checks.output import KEPT_BYTES, OutputTail
 from corral.runner.checks.runs import FILLED_DISK
+from corral.runner.forge.setup import tokens
+from corral.runner.network.plan import ForgePlan
 from corral.runner.replies.redaction import Secrets
 from corral.runner.supervision import processes
 from tests.harness import conda
 from tests.harness.agents.lab import write, write_script
+from tests.harness.forge.hosting import LargeFiles
+from tests.harness.forge.mocks import GitHubMock
 from tests.unit.runner.checks.check_bench import CheckBench
 from tests.unit.runner.checks.forge_repository import run_git
 
@@ -180,16 +184,43 @@ async def test_a_check_that_the_disks_watch_stops_is_not_run(bench, tmp_path, is
     assert not (bench.homes.folder / "owner/check").exists()
 
 
-@pytest.mark.suite("full")
-async def test_a_check_gets_the_large_files_that_the_original_has(bench, monkeypatch):
+@pytest.fixture
+def lfs_bench(bench, monkeypatch):
+    """The original keeps the files `assets/*.bin` in Git LFS."""
     conda.add_git_lfs(monkeypatch)
     bench.variables["PATH"] = os.environ["PATH"]
     bench.widen(readable=(Path(shutil.which("git-lfs")),))
     run_git(bench.original, "lfs", "install", "--local")
-    attributes = "*.bin filter=lfs diff=lfs merge=lfs -text\n"
-    commit = bench.commit({".gitattributes": attributes, "model.bin": "weights"})
-    result = await bench.check("git status --short; cat model.bin", commit)
-    assert (result.state, result.output) == (CheckState.PASSED, "weights")
+    (bench.original / "assets").mkdir()
+    bench.commit({"assets/.gitattributes": "*.bin filter=lfs diff=lfs merge=lfs -text\n"})
+    return bench
+
+
+@pytest.mark.suite("full")
+async def test_a_check_gets_its_commits_large_files_and_no_unpublished_one(lfs_bench):
+    commit = lfs_bench.commit({"assets/model.bin": "weights\n"})
+    lfs_bench.commit({"assets/draft.bin": "unpublished\n"})
+    command = "git status --short; cat assets/*.bin .git/lfs/objects/*/*/*"
+    result = await lfs_bench.check(command, commit, "person-1")
+    assert (result.state, result.output) == (CheckState.PASSED, "weights\nweights")
+
+
+@pytest.mark.suite("full")
+async def test_a_large_file_that_the_original_lacks_is_downloaded(lfs_bench, tmp_path):
+    with GitHubMock(tmp_path / "forge") as mock, GitHubMock(tmp_path / "storage") as storage:
+        files = LargeFiles(mock, storage)
+        lfs_bench.commit({"assets/old.bin": "older "})
+        commit = lfs_bench.commit({"assets/new.bin": files.format_pointer("newer")})
+        runner = lfs_bench.start_runner("git status --short; cat assets/old.bin assets/new.bin")
+        forge = ForgePlan(kind="github", url=mock.url, repository="acme/shop", variable="TOKEN")
+        routes = tokens.build_routes({"shop": forge}, {"TOKEN": mock.token})
+        runner.plan = replace(runner.plan, forges=routes)
+        result = await lfs_bench.run(runner, commit)
+        assert (result.state, result.output) == (CheckState.PASSED, "older newer")
+
+        unknown = LargeFiles(storage, storage).format_pointer("never uploaded")
+        commit = lfs_bench.commit({"assets/lost.bin": unknown})
+        assert (await lfs_bench.run(runner, commit)).state is CheckState.NOT_RUN
 
 
 @pytest.mark.suite("ci")
@@ -212,6 +243,15 @@ async def test_the_digest_follows_the_command_the_script_and_the_copied_files(be
     run_git(bench.original, "commit", "--allow-empty", "-qm", "Later")
     assert len(set(digests)) == len(digests)
     assert await digest() == digests[-1]
+
+
+def test_a_failure_runs_again_with_another_variable_but_not_with_another_model_key(bench):
+    def digest(**variables):
+        bench.variables |= variables
+        return bench.start_runner("true").digest_limits("shop")
+
+    assert digest() == digest(ANTHROPIC_API_KEY=KEY) == digest(SSH_AUTH_SOCK="/run/new")
+    assert len({digest(), digest(PATH="/opt/go/bin:/usr/bin"), digest(NPM_TOKEN="new")}) == 3
 
 
 @pytest.mark.parametrize("padding", range(KEPT_BYTES - 44, KEPT_BYTES, 20))
