@@ -122,8 +122,9 @@ class Checker:
                 run = replace(run, start_count=stored.start_count)
             result = await self._run(subject, key, run)
             crashpoint(FOUND)
+            kept = None if result.is_transient else result
             with contextlib.suppress(OSError):  # on a full disk, it may run again
-                self._store.write(key, replace(run, result=result, start_count=0))
+                self._store.write(key, replace(run, result=kept, start_count=0))
             crashpoint(STORED)
         return result
 
@@ -141,7 +142,7 @@ class Checker:
             self._store.write(key, replace(run, start_count=run.start_count + 1))
         except OSError as error:
             reason = f"Corral could not record it ({error.strerror})"
-            return CheckResult(state=CheckState.NOT_RUN, reason=reason)
+            return CheckResult(state=CheckState.NOT_RUN, reason=reason, is_transient=True)
         crashpoint(COUNTED)
         repository = self.repositories.open(subject.home, subject.project)
         try:

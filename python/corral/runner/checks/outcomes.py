@@ -30,3 +30,4 @@ class CheckResult:
     output: str = ""
     refused_hosts: tuple[str, ...] = ()
     duration_s: float = 0.0
+    is_transient: bool = False  # Corral could not start it, which may change by itself

@@ -101,6 +101,7 @@ class CheckRunner:
             output=run.output.redact(run.secrets),
             refused_hosts=tuple(run.secrets.redact_json(run.refused_hosts[:HOSTS_MAX])),
             duration_s=duration_s,
+            is_transient=run.has_failed_to_start,
         )
 
     def list_work(self) -> list[Work]:
@@ -138,6 +139,7 @@ class _Run:
         plan = runner.plan
         self.output = OutputTail()
         self.refused_hosts: list[str] = []
+        self.has_failed_to_start = False
         self.secrets = Secrets(plan.environment, runner.secret_files, plan.mcp_servers)
         self._runner = runner
         self._name = project
@@ -167,6 +169,8 @@ class _Run:
         except (GitError, CommandError, CorralError, OSError) as error:
             _log.warning("check_not_run", why=self.secrets.redact_json(str(error)))
             state, reason = CheckState.NOT_RUN, _explain_error(error)
+            is_codes_fault = isinstance(error, ConnectionError) or self._has_filled_disk
+            self.has_failed_to_start = not is_codes_fault
         if self._has_filled_disk:
             return CheckState.NOT_RUN, FILLED_DISK
         return state, reason

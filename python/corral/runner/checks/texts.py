@@ -7,7 +7,6 @@ from corral.runner.checks.outcomes import CheckResult, CheckState
 
 LINES_SHOWN_MAX: Final = 20
 LINE_MAX_CHARS: Final = 200
-FAILS_ON_BASE: Final = "Corral's check fails on its base too."
 _COMMAND: Final = (
     "Note from the chat system: this project's check is the shell command below. Run it before you "
     "push, and do not replace it with a substitute. It must also pass in a fresh clone, which "
@@ -34,6 +33,11 @@ def describe_host_requests(*, may_ask: bool) -> str:
 
 def describe_not_run(result: CheckResult) -> str:
     return f"Corral's check was not run, because {result.reason}."
+
+
+def describe_base_failure(commit: str) -> str:
+    """Name the commit, because the sentence outlasts a repair of the base."""
+    return f"Corral's check also failed on its base, at `{commit[:7]}`."
 
 
 def list_causes(result: CheckResult) -> str:

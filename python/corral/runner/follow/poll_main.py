@@ -344,6 +344,8 @@ class _Poll:
         reads_checks = depth >= ReadDepth.CHECKS and not self._may_postpone_checks(target, facts)
         if reads_checks:
             facts = await self._read_if_allowed(fact_readers.add_checks(forge, facts), facts)
+            if facts.checks is None:
+                facts = await fact_readers.add_own_failure(forge, facts)
         if depth >= ReadDepth.CHECKS:
             self._checked.append(target.number)
             snapshot = replace(snapshot, has_postponed_checks=not reads_checks)

@@ -99,9 +99,10 @@ class PullChecks:
             self._on_change(record.key)
         try:
             check = await self._run(record, pending)
-        except GitError as error:  # without digests, so that any restart tries again
-            result = CheckResult(state=outcomes.CheckState.NOT_RUN, reason=str(error))
-            check = _apply_result(replace(pending, inputs="", limits=""), result)
+        except GitError as error:
+            state = outcomes.CheckState.NOT_RUN
+            result = CheckResult(state=state, reason=str(error), is_transient=True)
+            check = _apply_result(pending, result)
         await self._write(record, check)
         crashpoint(WRITTEN)
         self._on_change(record.key)
@@ -111,20 +112,21 @@ class PullChecks:
         subject = await self._checker.fetch(self._project, pending.home, commit=pending.commit)
         request = pending.commit if _is_from_person(record) else ""
         check = _apply_result(pending, await self._checker.check(subject, Rank.PULL, request))
-        if check.state is CheckState.FAILED and await self._fails_on_base(record):
-            return replace(check, fails_on_base=True, remark=texts.FAILS_ON_BASE)
+        if check.state is CheckState.FAILED and (base := await self._find_failing_base(record)):
+            return replace(check, fails_on_base=True, remark=texts.describe_base_failure(base))
         return check
 
-    async def _fails_on_base(self, record: PullRecord) -> bool:
+    async def _find_failing_base(self, record: PullRecord) -> str:
+        """Return the base's latest commit if the check fails there, or else ""."""
         pull = record.snapshot.status.pull if record.snapshot else None
         if pull is None:
-            return False
+            return ""
         try:
             base = await self._checker.fetch(self._project, record.address.home, branch=pull.base)
         except GitError:
-            return False
+            return ""
         result = await self._checker.check(base, Rank.BASE)
-        return result.state is outcomes.CheckState.FAILED
+        return base.commit if result.state is outcomes.CheckState.FAILED else ""
 
     async def _write(self, record: PullRecord, check: PullCheck) -> None:
         """Write the pull request's file, and on a full disk wait until that succeeds."""
@@ -163,6 +165,8 @@ def _apply_result(pending: PullCheck, result: CheckResult) -> PullCheck:
     """Return the check with this result, in the terms of a forge's checks."""
     if result.state is outcomes.CheckState.PASSED:
         return replace(pending, state=CheckState.PASSED)
+    if result.is_transient:  # without digests, any restart tries again
+        pending = replace(pending, inputs="", limits="")
     check = replace(pending, reason=texts.list_causes(result), output=result.output)
     if result.state is outcomes.CheckState.FAILED:
         return replace(check, state=CheckState.FAILED)

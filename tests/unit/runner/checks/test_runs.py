@@ -227,6 +227,7 @@ async def test_a_large_file_that_the_original_lacks_is_downloaded(lfs_bench, tmp
 async def test_a_commit_that_is_missing_is_not_run(bench):
     result = await bench.check("true", "0" * 40)
     assert (result.state, result.reason) == ("not_run", "git could not check the commit out")
+    assert result.is_transient
 
 
 @pytest.mark.suite("ci")

@@ -15,6 +15,7 @@ from corral.runner.follow.pull_checks import PullChecks
 from corral.runner.follow.records import Address, PullRecord
 from corral.runner.follow.snapshots import Snapshot
 from corral.runner.forge import facts
+from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.facts import Check, Pull
 from corral.runner.forge.records import journal, pull_checks
 from corral.runner.forge.records.journal import Entry, Step
@@ -86,7 +87,7 @@ async def test_a_commit_has_not_passed_until_its_own_check_has(bench, followed):
         (FAILED, PASSED, GREEN, True, "A check has failed: `Corral's check`. The reason: `exit"),
         (FAILED, NOT_RUN, GREEN, True, "A check has failed"),
         (FAILED, FAILED, GREEN, False, "1`. No turn starts, because the same fails on its base."),
-        (FAILED, FAILED, RED, True, "Corral's check fails on its base too."),
+        (FAILED, FAILED, RED, True, "Corral's check also failed on its base, at `base`."),
         (NOT_RUN, PASSED, GREEN, False, "`Cart`: Corral's check was not run, because it did not"),
         (PASSED, FAILED, GREEN, False, "The checks have passed"),
     ],
@@ -103,7 +104,7 @@ async def test_only_a_failure_of_its_own_starts_a_turn(
 
 
 async def test_a_notice_names_the_bases_failure_also_without_turns(followed):
-    assert "fails on its base too" in (await followed.hear(may_fix=False))[1]
+    assert "also failed on its base" in (await followed.hear(may_fix=False))[1]
 
 
 async def test_a_newer_push_or_the_end_cancels_the_run(bench, followed):
@@ -127,6 +128,36 @@ async def test_a_restart_keeps_a_result_unless_the_settings_differ(bench, follow
         await followed.poll()
         assert followed.read().state == state
     await followed.checks.close()
+
+
+@pytest.mark.parametrize(("is_transient", "state"), [(True, "passed"), (False, "cancelled")])
+async def test_a_restart_repeats_a_run_that_corral_could_not_start(
+    bench, followed, is_transient, state
+):
+    bench.results["head"] = replace(NOT_RUN, is_transient=is_transient)
+    await followed.hear()
+    assert bench.runs == ["head"]
+    bench.results["head"] = PASSED
+    followed.restart()
+    await followed.poll()
+    assert followed.read().state == state
+
+
+@pytest.mark.parametrize(
+    ("result", "checks"), [(FAILED, "failed"), (NOT_RUN, "cancelled"), (PASSED, "unknown")]
+)
+async def test_unreadable_checks_of_the_forge_hide_no_failure_and_prove_no_pass(
+    bench, followed, result, checks
+):
+    bench.results = {"head": result, "base": PASSED}
+    await followed.poll()
+    forge = AsyncMock(route={"checks": str(followed.folder), "journal": "", "token": ""})
+    forge.list_checks.side_effect = ForgeError("not allowed", status=403)
+    poll = poll_main._Poll(forge, Mock(may_fix=False))
+    target = Mock(
+        snapshot=followed.record.snapshot, depth=poll_main.ReadDepth.CHECKS, can_wait=False
+    )
+    assert (await poll._read_open(target, PULL)).status.checks == checks
 
 
 @pytest.mark.parametrize(("turn_count", "runs"), [(0, ["head", "empty"]), (1, ["head"])])

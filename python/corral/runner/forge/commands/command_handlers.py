@@ -106,7 +106,12 @@ async def _read_checks(forge: Forge, command: CommandRequest) -> dict[str, Any]:
         facts = await _read_branch(forge, command)
     if await screening.hides_checks(forge, facts.pull):
         raise UsageError("a task cannot read the checks of a non-writer's own commits")
-    facts = await fact_readers.add_checks(forge, facts)
+    try:
+        facts = await fact_readers.add_checks(forge, facts)
+    except ForgeError as error:
+        facts = await fact_readers.add_own_failure(forge, facts)
+        if facts.checks is None or not error.is_refusal:
+            raise
     if facts.pull:
         await asyncio.to_thread(record_sighting, forge.route["sightings"], facts.pull.number)
     status = make_status(facts)

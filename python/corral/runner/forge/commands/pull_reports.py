@@ -153,10 +153,11 @@ async def _report_status(forge: Forge, facts: Facts) -> list[str]:
             facts = await fact_readers.add_checks(forge, facts)
     except ForgeError as error:
         details = [_describe_unreadable("The checks", error), WARNING]
+        facts = await fact_readers.add_own_failure(forge, facts)
     else:
         details = [format_checks(forge.route, facts)]
-        for check in _select_failures(facts.checks or ()):
-            details.append(await _read_failure(forge, facts.commit, check))
+    for check in _select_failures(facts.checks or ()):
+        details.append(await _read_failure(forge, facts.commit, check))
     status = make_status(facts)
     return [describe_with_advice(status), _describe_reviews(status), *details]
 

@@ -27,6 +27,7 @@ async def read_statuses(query: BranchQuery) -> dict[str, Status]:
                     facts = facts._replace(pull=replace(facts.pull, body=""))
                 statuses[branch] = make_status(facts)  # first, because reading checks can fail
                 if query.wants_checks and statuses[branch].is_open:
+                    statuses[branch] = make_status(await fact_readers.add_own_failure(forge, facts))
                     statuses[branch] = make_status(await fact_readers.add_checks(forge, facts))
 
     with contextlib.suppress(TimeoutError):

@@ -9,7 +9,7 @@ from http import HTTPStatus
 
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
-from corral.runner.forge.facts import DiscussionPart, Pull
+from corral.runner.forge.facts import Check, CheckState, DiscussionPart, Pull
 from corral.runner.forge.records import home_branches, pull_checks
 from corral.runner.forge.statuses.status import Facts
 
@@ -37,10 +37,26 @@ async def read_pull(forge: Forge, pull: Pull) -> Facts:
 async def add_checks(forge: Forge, facts: Facts) -> Facts:
     """Read the commit's CI checks from the forge, and return `facts` with them and Corral's own."""
     checks = await forge.list_checks(facts.commit, facts.pull)
-    if "checks" in forge.route:
-        own = await asyncio.to_thread(pull_checks.read_check, forge.route, facts.pull, facts.commit)
-        checks = [own, *checks] if own else checks
+    if own := await _read_own_check(forge, facts):
+        checks = [own, *checks]
     return facts._replace(checks=checks, caveat=forge.caveat)
+
+
+async def add_own_failure(forge: Forge, facts: Facts) -> Facts:
+    """Add only Corral's own check, if it has failed or was not run.
+
+    This is for when the forge's checks cannot be read. Without them, a pass proves too little.
+    """
+    own = await _read_own_check(forge, facts)
+    if own and own.state in (CheckState.FAILED, CheckState.CANCELLED):
+        return facts._replace(checks=[own])
+    return facts
+
+
+async def _read_own_check(forge: Forge, facts: Facts) -> Check | None:
+    if "checks" not in forge.route:
+        return None
+    return await asyncio.to_thread(pull_checks.read_check, forge.route, facts.pull, facts.commit)
 
 
 async def add_comments(forge: Forge, facts: Facts) -> Facts:
