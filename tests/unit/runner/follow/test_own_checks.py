@@ -16,6 +16,7 @@ from corral.runner.follow.records import Address, PullRecord
 from corral.runner.follow.snapshots import Snapshot
 from corral.runner.forge import facts
 from corral.runner.forge.api.client import ForgeError
+from corral.runner.forge.commands import pull_reports
 from corral.runner.forge.facts import Check, Pull
 from corral.runner.forge.records import journal, pull_checks
 from corral.runner.forge.records.journal import Entry, Step
@@ -151,13 +152,16 @@ async def test_unreadable_checks_of_the_forge_hide_no_failure_and_prove_no_pass(
 ):
     bench.results = {"head": result, "base": PASSED}
     await followed.poll()
-    forge = AsyncMock(route={"checks": str(followed.folder), "journal": "", "token": ""})
+    route = {"checks": str(followed.folder), "journal": "", "home": "/homes/ada"}
+    forge = AsyncMock(route=route | {"token": "", "secrets": []})
     forge.list_checks.side_effect = ForgeError("not allowed", status=403)
     poll = poll_main._Poll(forge, Mock(may_fix=False))
     target = Mock(
         snapshot=followed.record.snapshot, depth=poll_main.ReadDepth.CHECKS, can_wait=False
     )
     assert (await poll._read_open(target, PULL)).status.checks == checks
+    shown = "\n".join(await pull_reports._report_status(forge, Facts("head", PULL)))
+    assert ("|   1 failed" in shown) == (result is FAILED)
 
 
 @pytest.mark.parametrize(("turn_count", "runs"), [(0, ["head", "empty"]), (1, ["head"])])
