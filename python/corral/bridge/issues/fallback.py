@@ -25,7 +25,6 @@ from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import issue_runs, queue_pauses
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
-from corral.bridge.ledger.issue_tasks.queue_pauses import QueuePause
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.spending import budgets
 from corral.bridge.origins import RULES_OF
@@ -40,6 +39,17 @@ INTERVAL_S: Final = 1.0
 RETRY_S: Final = 30.0  # for a task that cannot move
 
 _log = logs.get("bridge.audit")
+
+
+class Outage(NamedTuple):
+    """A time in which an agent's provider holds back its queue. Each chat gets one notice of it.
+
+    Work that the provider has interrupted keeps its process. If that was the last one, no task can
+    start and find out whether the provider works.
+    """
+
+    name: str
+    only_if_full: bool = False
 
 
 class Move(NamedTuple):
@@ -87,10 +97,13 @@ class Fallbacks:
         for task_id in [task_id for task_id, due_s in self._retry_at_s.items() if due_s <= now_s]:
             del self._retry_at_s[task_id]
         async with self.ledger.connection() as connection:
-            if await _find_pause(connection, ghost) is None:
+            outage = await _find_outage(connection, ghost)
+            if outage is None:
                 return
             rows = await connection.fetch(SQL["list_movable"], ghost, fallback, None)
         if not (rows and await self._has_room(fallback)):
+            return
+        if outage.only_if_full and await self._has_room(ghost):
             return
         for task in map(IssueTask.of, rows):
             if task.task_id in self._retry_at_s:
@@ -102,12 +115,12 @@ class Fallbacks:
             self._retry_at_s[task.task_id] = time.monotonic() + RETRY_S
             _log.info("task not moved", agent=ghost, number=task.number, reason=obstacle)
 
-    async def _has_room(self, fallback: str) -> bool:
-        card = await self.terms.queries.cards.find(fallback)
+    async def _has_room(self, ghost: str) -> bool:
+        card = await self.terms.queries.cards.find(ghost)
         if card is None or not card.issue_processes:
             return False
         async with self.ledger.connection() as connection:
-            load = await issue_runs.read_load(connection, fallback)
+            load = await issue_runs.read_load(connection, ghost)
         processes = min(card.issue_processes, self.settings.concurrency)
         return load.has_room(processes, one_at_a_time=self.settings.order != "conversation")
 
@@ -148,13 +161,13 @@ class Fallbacks:
         task = move.task
         fallback = move.chat.ghost
         async with unprompted.open_locked(self.ledger) as connection:
-            pause = await _find_pause(connection, task.ghost)
+            outage = await _find_outage(connection, task.ghost)
             row = await connection.fetchrow(SQL["list_movable"], task.ghost, fallback, task.task_id)
-            if pause is None or row is None or row["room_id"] != task.room_id:
+            if outage is None or row is None or row["room_id"] != task.room_id:
                 return None  # the next pass looks again
             if await self._must_wait(connection, move):
                 return "fallback_waits"
-            await self._write_move(connection, move, pause)
+            await self._write_move(connection, move, outage)
             crashpoint(crashpoints.ISSUE_MOVE_WRITTEN)
         crashpoint(crashpoints.ISSUE_MOVED)
         _log.info("task moved", agent=task.ghost, number=task.number, fallback=fallback)
@@ -175,10 +188,9 @@ class Fallbacks:
         spending = await budgets.read_spending(connection, limits)
         return bool(spending.find_exhausted(accounts))
 
-    async def _write_move(self, connection: Connection, move: Move, pause: QueuePause) -> None:
-        """Each chat gets one notice for a pause."""
+    async def _write_move(self, connection: Connection, move: Move, outage: Outage) -> None:
         task, chat, first, terms = move
-        subject = f"issues moved {pause.pause_id} {task.room_id} {task.owner}"
+        subject = f"issues moved {outage.name} {task.room_id} {task.owner}"
         notice_id = ids.room_notice(NoticeKind.SCHEDULE, subject, task.ghost)
         place = (task.room_id, task.ghost, task.owner, task.thread_root)
         text = format_notice(move, self.names[chat.ghost])
@@ -203,11 +215,14 @@ class Fallbacks:
         )
 
 
-async def _find_pause(connection: Connection, ghost: str) -> QueuePause | None:
-    """Return the agent's pause for its provider, unless a task is due to try the agent again."""
-    for pause in await queue_pauses.list_pauses(connection, ghost):
-        if pause.cause.is_providers and pause.due_at > await connection.fetchval(SQL["now"]):
-            return pause
+async def _find_outage(connection: Connection, ghost: str) -> Outage | None:
+    """Return None if the provider works, or if a task is due to try it again."""
+    pauses = await queue_pauses.list_pauses(connection, ghost)
+    pause = next((one for one in pauses if one.cause.is_providers), None)
+    if pause and pause.due_at > await connection.fetchval(SQL["now"]):
+        return Outage(pause.pause_id)
+    if job_id := await connection.fetchval(SQL["find_interrupted"], ghost):
+        return Outage(pause.pause_id if pause else job_id, only_if_full=True)
     return None
 
 

@@ -28,6 +28,13 @@ SELECT * FROM (
             WHERE (moved.moved_from, moved.owner) = ($1, movable.owner) AND NOT moved.summarised) NULLS FIRST,
           seq;
 
+-- name: find_interrupted
+-- The first job of the oldest task or follow-up turn of agent $1 whose retry waits for the provider.
+SELECT retry_of FROM bridge_delegations
+ WHERE terminal_at IS NULL AND ghost = $1 AND bridge_is_forge_work(origin)
+   AND retry_at > statement_timestamp() AND retry_history[cardinality(retry_history)] IN ('limit', 'outage')
+ ORDER BY request_seq LIMIT 1;
+
 -- name: now
 SELECT statement_timestamp();
 
