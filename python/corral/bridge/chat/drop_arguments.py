@@ -8,7 +8,8 @@ from corral.core.chat.grammar import parse_message
 from corral.core.wire.values import NUMBER_MAX
 
 _ARGUMENTS: Final = re.compile(
-    r"(?:(?P<project>[\w.-]{1,100})?#)?(?P<number>[0-9]{1,10})(?:,?\s+(?P<anyway>anyway))?[.!]?",
+    r"(?::\s*+)?(?:(?P<project>[\w.-]{1,100})?#)?(?P<number>[0-9]{1,10})"
+    r"(?:,?\s+(?P<anyway>anyway))?[.!]?",
     re.IGNORECASE,
 )
 

@@ -46,7 +46,7 @@ async def admit_event(
     async with unprompted.open_locked(ledger) as connection:
         await connection.execute(late.SQL["advance"], ghost, task.cursor)
         is_new = await _mark_seen(connection, ghost, event.id)
-        is_new_sighting = await _mark_seen(connection, ghost, _name_sighting(event))
+        is_new_sighting = await _mark_seen(connection, ghost, name_sighting(event))
         if not is_new:
             is_applied = is_new_sighting and await _apply_again(connection, ghost, event, chat)
             result = Result.ADMITTED if is_applied else Result.REPEATED
@@ -66,7 +66,8 @@ async def admit_event(
     return result
 
 
-def _name_sighting(event: LabelEvent) -> str:
+def name_sighting(event: LabelEvent) -> str:
+    """Return a name that differs each time that a renamed label goes or returns."""
     return f"{event.id} {event.sighting}".rstrip()
 
 
@@ -89,7 +90,7 @@ async def _apply_again(
     task_id = await connection.fetchval(issues.SQL["find_withdrawn"], *issue)
     if task_id is None or event.kind is not LabelKind.ADDED or isinstance(chat, str):
         return False
-    if not await _accept(connection, ghost, event, chat, source=_name_sighting(event)):
+    if not await _accept(connection, ghost, event, chat, source=name_sighting(event)):
         return False
     await connection.execute(issues.SQL["delete_withdrawn"], task_id)
     text = f"Issue {event.number}: its task waits again, because its label is back."
@@ -123,7 +124,8 @@ async def _accept(
 async def _withdraw(connection: Connection, ghost: str, event: LabelEvent) -> bool:
     if task := await issues.withdraw(connection, ghost, event.repository, event.number):
         text = f"Issue {task.number}: its task is withdrawn, because its label was removed."
-        await _add_notice(connection, ghost, event, OwnersChat(task.owner, task.room_id), text)
+        chat = OwnersChat(task.owner, task.room_id)  # a moved task's is with its fallback
+        await _add_notice(connection, task.ghost, event, chat, text)
     return task is not None
 
 
@@ -131,6 +133,6 @@ async def _add_notice(
     connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat, text: str
 ) -> None:
     """Queue a silent notice. It has the kind of a schedule's, which every release purges."""
-    notice_id = ids.room_notice(NoticeKind.SCHEDULE, f"label {_name_sighting(event)}", ghost)
+    notice_id = ids.room_notice(NoticeKind.SCHEDULE, f"label {name_sighting(event)}", ghost)
     values = (notice_id, chat.room_id, ghost, chat.owner, None, text, False)
     await connection.execute(store.SQL["add_notice"], *values)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from corral.bridge.issues.label_events import OwnersChat
+from corral.bridge.issues.label_events import OwnersChat, name_sighting
 from corral.bridge.issues.terms import AgentChat, TermsReader
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ports import Forbidden, Problem
@@ -44,7 +44,7 @@ class LabelOwners:
     ) -> OwnersChat | Problem:
         agent_chat = AgentChat(ghost, chat.owner, chat.room_id, chat.room_id)
         query = TermsQuery(event.repository, event.project)
-        terms = await self.terms.read(event.id, agent_chat, query)
+        terms = await self.terms.read(name_sighting(event), agent_chat, query)
         if isinstance(terms, Terms):
             return chat._replace(model=terms.model)
         return chat if terms is None else terms

@@ -15,7 +15,7 @@ class Follows(Enum):
     NOTHING = auto()
     ARGUMENT = auto()  # a few words, on the message's only line
     TEXT = auto()  # the rest of the message, which the command uses itself
-    LIST = auto()  # likewise, also after a colon or a "#"
+    LIST = auto()  # likewise, also after punctuation, as in "!issue: 12"
     ANYTHING = auto()  # likewise, even without a space: "!stop, please"
     REQUEST = auto()
     CORRECTION = auto()  # a request, perhaps after a colon or a comma
@@ -255,7 +255,7 @@ ISSUES: Final = Command(
 )
 DROP: Final = Command(
     spellings=("!drop",),
-    follows=Follows.TEXT,
+    follows=Follows.LIST,
     agents=_ACP,
     group=Group.WORK,
     usage="`!drop 12`",

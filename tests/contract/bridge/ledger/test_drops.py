@@ -89,6 +89,7 @@ def clones(chat, backlog, monkeypatch):
 @quick
 def test_it_takes_exactly_one_issue():
     assert parse_command("!drop #\uff18.") == DropArguments(8)
+    assert parse_command("!drop: 8") == parse_command("!drop#8") == DropArguments(8)
     assert parse_command("!drop shop#8, Anyway") == DropArguments(8, "shop", is_confirmed=True)
     for words in ("", "8 9", "8\n9", "0", "the table", "8 not anyway", "8-9"):
         assert parse_command(f"!drop {words}") is None

@@ -15,10 +15,11 @@ from corral.core import crashpoints
 from corral.core.failures.kinds import Kind
 from corral.core.wire import issue_terms
 from corral.core.wire.issue_terms import Terms
-from corral.core.wire.issues import Model
-from tests.contract.bridge.ledger.chat import DIRECT
+from corral.core.wire.issues import LabelKind, Model
+from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.contract.bridge.ledger.test_issue_tasks import DUE, FOREVER, SETTINGS, backlog
+from tests.contract.bridge.ledger.test_labels import emit
 from tests.contract.bridge.ledger.test_queue_pauses import fail, faults
 
 __all__ = ["backlog", "faults"]
@@ -188,6 +189,44 @@ async def test_a_task_that_has_met_the_limit_moves_too(chat, backlog, faults, ag
     await backlog.accept(3, room_id=ROOM)
     await backlog.see_started(1, 1, 2, 3)
     assert agents.starts == [("scout", 1), ("cody", 1), ("cody", 2), ("scout", 3)]
+
+
+async def test_a_limit_in_the_middle_of_a_task_moves_those_behind_it(chat, backlog, faults, agents):
+    chat.server.set_member(ROOM, CODY)
+    reset_ms = int(time.time() + 3600) * 1000
+    faults[1] = fail(kind=Kind.USAGE_LIMIT, resets_at_ms=reset_ms, made_progress=True)
+    await agents.start()
+    await backlog.accept(1, 2, 3, room_id=ROOM)
+    await chat.wait_for_row("SELECT bool_or(retry_at IS NOT NULL) FROM bridge_delegations")
+    assert await agents.count_moved() > 0
+    await backlog.see_started(1, 2, 3)
+    assert agents.starts == [("scout", 1), ("cody", 2), ("cody", 3)]
+    assert str(agents.list_posts(ROOM)).count("go to cody") == 1
+
+
+async def test_the_fallback_says_that_a_moved_task_has_lost_its_label(chat, backlog, agents):
+    chat.server.create_room(WITH_CODY, ALICE, CODY)
+    await agents.pause(12, by_label=True, repository="r1")
+    move = "UPDATE bridge_issues SET moved_from = ghost, ghost = 'cody', room_id = $1"
+    await chat.ledger.execute(move, WITH_CODY)
+    await agents.start()
+    await emit(chat, "removed", LabelKind.REMOVED)
+    author = "SELECT ghost FROM bridge_room_notices WHERE room_id = $1"
+    assert await chat.ledger.fetchval(author, WITH_CODY) == "cody"
+    await chat.wait_for(lambda: "is withdrawn" in str(agents.list_posts(WITH_CODY)), "the notice")
+
+
+async def test_a_drop_with_the_first_agent_reaches_a_moved_task(chat, backlog, agents):
+    chat.server.set_member(ROOM, CODY)
+    await agents.pause(8, room_id=ROOM)
+    end = "UPDATE bridge_issues SET state = 'ended', ended_at = now(), reason = 'expired'"
+    await chat.ledger.execute(end)
+    await backlog.accept(8, room_id=ROOM, source="$again")
+    await chat.ledger.execute(f"{HOLD}, moved_from = ghost, ghost = 'cody' WHERE state = 'waiting'")
+    await agents.start()
+    reply = await chat.wait_for_post(await chat.write(f"{SCOUT}: !drop 8", ALICE, ROOM), ROOM)
+    assert "Issue 8: dropped." in reply["content"]["body"]
+    assert await chat.ledger.fetchval("SELECT bool_and(state = 'ended') FROM bridge_issues")
 
 
 @pytest.mark.parametrize("name", ["scout", "nobody"])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.core.wire.issues import Model
+from corral.core.wire.issues import LabelKind, Model
 from tests.contract.bridge.ledger.kit import ALICE
 from tests.contract.bridge.ledger.test_issue_commands import runner
 from tests.contract.bridge.ledger.test_labels import emit
@@ -28,3 +28,12 @@ async def test_each_task_keeps_the_model_of_its_hand_over(chat, runner):
     assert list(map(tuple, await chat.ledger.fetch(MODELS))) == stored
     await chat.wait_for(lambda: runner.tasks, "the first task")
     assert runner.tasks[0].model == "haiku"
+
+
+async def test_a_task_that_returns_with_its_label_asks_for_the_model_anew(chat, runner):
+    await chat.start(allowed_senders=[ALICE])
+    await emit(chat, "label", sighting="first")
+    await emit(chat, "removed", LabelKind.REMOVED, sighting="second")
+    await emit(chat, "label", sighting="third")
+    first, second = runner.queries
+    assert first.message_id != second.message_id  # a gateway would repeat its first reply

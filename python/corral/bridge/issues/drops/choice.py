@@ -31,7 +31,7 @@ async def begin_drop(ledger: Ledger, directory: RoomDirectory, notice: Row) -> s
         rows = await connection.fetch(SQL["list_candidates"], notice_id)
         visible = [IssueTask.of(row) for row in rows if row["room_id"] in home]
         if not notice["any_agent"]:
-            visible = [task for task in visible if task.ghost == notice["ghost"]] or visible
+            visible = [task for task in visible if notice["ghost"] in task.agents] or visible
         tasks = [task for task in visible if _may_stop(task, notice, by_power=drop["by_power"])]
         if refusal := _explain_refusal(drop["number"], visible, tasks):
             return refusal
@@ -59,7 +59,7 @@ def _explain_refusal(number: int, visible: Sequence[IssueTask], tasks: Sequence[
     if not tasks:
         text = drop_texts.NOT_YOURS if visible else drop_texts.NO_TASK
         return text.format(number=number)
-    if len({task.ghost for task in tasks}) > 1:
+    if not frozenset.intersection(*(task.agents for task in tasks)):
         return drop_texts.WHICH_AGENT.format(number=number)
     projects = sorted({task.project for task in tasks})
     if len(projects) > 1:

@@ -91,6 +91,11 @@ class IssueTask:
         return cls(**{column.name: row[column.name] for column in fields(cls)})
 
     @property
+    def agents(self) -> frozenset[str]:
+        """Its agent, and the one from which it has moved."""
+        return frozenset({self.ghost, self.moved_from or self.ghost})
+
+    @property
     def has_never_worked(self) -> bool:
         """Whether it waits, and neither it nor a task that it continues has done any work."""
         return self.state == IssueTaskState.WAITING and not self.continues
