@@ -172,6 +172,14 @@ class Holder:
     number: PositiveNumber
 
 
+class Outcome(StrEnum):
+    """Why a turn has left an issue unresolved, as its agent states with `cowboy issue result`."""
+
+    ASKS = "asks"
+    NO_CHANGE = "no_change"
+    FAILED = "failed"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
     """What a turn in a task's conversation came to. With an obstacle, the bridge words it."""
@@ -182,6 +190,8 @@ class Result:
     cause: Id = ""  # a `PauseCause`, if the model was not called for a fault that tasks share
     detail: Text = ""  # Corral's sentence on that cause, in Markdown
     holders: tuple[Holder, ...] = ()  # if no clone is free
+    outcome: OptionalText = ""  # an `Outcome`, if the agent has stated one in this turn
+    outcome_line: OptionalText = ""  # the agent's text, redacted
 
 
 class LabelKind(StrEnum):

@@ -80,6 +80,9 @@ class IssueTask:
     pull_number: int | None
     pull_url: str | None
     pull_check: str | None
+    outcome: str | None
+    outcome_line: str
+    reply_start: str
     own_wait: str | None
     own_wait_until: datetime | None
     paused_at: datetime | None

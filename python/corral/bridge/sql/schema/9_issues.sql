@@ -49,6 +49,11 @@ CREATE TABLE bridge_issues (
     ended_at     timestamptz,
     summarised   boolean     NOT NULL DEFAULT false,
 
+    -- What the agent has said in its last turn. The two texts are content, and one line each.
+    outcome      text,  -- a `core.wire.issues.Outcome`, if it has run `cowboy issue result`
+    outcome_line text NOT NULL DEFAULT '',
+    reply_start  text NOT NULL DEFAULT '',
+
     -- What it waits for by itself. `wait_cause` is what it shares with the tasks around it.
     own_wait       text,  -- budget: that has stopped its turn
     own_wait_until timestamptz,  -- when that is expected to pass
