@@ -14,7 +14,7 @@ from corral.core.text import storable
 from corral.core.wire.a2a import WORK_ENDING
 from corral.core.wire.released_texts import find_reset_ms, says_nothing_ran
 from corral.core.wire.status_facts import Failure
-from corral.core.wire.waits import NOT_STARTED_OUTCOME
+from corral.core.wire.waits import AGENT_ERROR_OUTCOME, NOT_STARTED_OUTCOME
 
 INLINE_TEXT_MAX_BYTES: Final = 64 * 1024  # of all artifacts together; the rest becomes files
 INLINE_DATA_MAX_BYTES: Final = 8 * 1024
@@ -119,7 +119,7 @@ def did_no_work(view: TaskView) -> bool:
     failure = read_failure(view)
     if failure.actions or failure.made_progress or not view.notice or failure.kind == Kind.TASK_CAP:
         return False
-    return view.notice == "agent_error" or failure.nothing_ran or bool(failure.resets_at_ms)
+    return view.notice == AGENT_ERROR_OUTCOME or failure.nothing_ran or bool(failure.resets_at_ms)
 
 
 def find_work_list(view: TaskView) -> str:

@@ -13,6 +13,7 @@ from corral.core.chat.grammar import is_slash_command, parse_message
 from corral.core.failures.kinds import Cure, Kind, find_cure
 from corral.core.wire.retry_limits import LATE_MAX, RENEWAL_MAX, RESET_WAIT_MAX
 from corral.core.wire.status_facts import Failure
+from corral.core.wire.waits import AGENT_ERROR_OUTCOME
 
 RETRIES_MAX: Final = 2  # after kills, and likewise after usage limits
 AFTER_RESET: Final = timedelta(seconds=30)  # the provider's clock may be behind ours
@@ -49,7 +50,7 @@ def find_kind(outcome: str, failure: Failure) -> str:
     """Return a failure's kind. The facts that release 0.8 has stored have none."""
     if outcome in _KILLS:
         return Kind.KILLED
-    if outcome != "agent_error":
+    if outcome != AGENT_ERROR_OUTCOME:
         return Kind.UNKNOWN
     if failure.kind:
         return failure.kind

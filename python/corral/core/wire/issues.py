@@ -20,6 +20,7 @@ from corral.core.wire.values import (
     Flag,
     Id,
     Number,
+    OptionalFlag,
     OptionalText,
     PositiveNumber,
     Text,
@@ -93,7 +94,7 @@ class Report:
     refusal: Text = ""  # Corral's sentence on why no issue can be taken, such as a missing token
     forge_time_s: Time = 0  # when the issues were read, by the forge's clock
     model: Model = DEFAULT_MODEL  # the chat's
-    suggests_check: Flag = False  # the project has no check, and no reply has said so yet
+    suggests_check: OptionalFlag = False  # the project has no check, and no reply has said so yet
     others: tuple[OtherProject, ...] = ()
     # The chat's latest tasks whose `!project` or `!model` chose nothing. Release 0.11 does not say.
     refused_choices: tuple[Text, ...] | None = None
@@ -187,8 +188,8 @@ class Result:
     obstacle: Annotated[Obstacle | None, lambda value: Obstacle(value) if value else None] = None
     pull_number: Number = 0  # of the pull request that the conversation has opened
     pull_url: Text = ""
-    cause: Id = ""  # a `PauseCause`, if the model was not called for a fault that tasks share
-    detail: Text = ""  # Corral's sentence on that cause, in Markdown
+    cause: OptionalText = ""  # a `PauseCause`, if that has kept the model from being called
+    detail: OptionalText = ""  # Corral's sentence on that cause, in Markdown
     holders: tuple[Holder, ...] = ()  # if no clone is free
     outcome: OptionalText = ""  # an `Outcome`, if the agent has stated one in this turn
     outcome_line: OptionalText = ""  # the agent's text, redacted

@@ -13,6 +13,7 @@ from typing import Final
 WAITING_URI: Final = "urn:corral:a2a:waiting:1"
 WAIT_TIMEOUT_PARAMETER: Final = "waitTimeoutSeconds"
 NOT_STARTED_OUTCOME: Final = "not_started"  # of a notice: the wait expired, and nothing ran
+AGENT_ERROR_OUTCOME: Final = "agent_error"
 # In the metadata of a task that was cancelled or timed out, once cowboy has confirmed it.
 STOPPED_KEY: Final = "urn:corral:a2a:stopped:1"
 STOP_WAIT_S: Final = 30.0  # for that confirmation
