@@ -181,6 +181,15 @@ async def test_a_waiting_task_with_an_outcome(chat, backlog, roll_back):
     assert list_started(await roll_back()) == [1]
 
 
+@kind("bridge/blockers")
+async def test_a_task_that_waits_for_a_blocker(chat, backlog, roll_back):
+    chat.agent.card_answer = ports.Unreachable("offline")
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await chat.ledger.execute("UPDATE bridge_issues SET own_wait = 'blocker', blockers = '{14}'")
+    assert list_started(await roll_back()) == [1]
+
+
 @kind("bridge/counted_costs")
 async def test_a_guessed_cost_that_has_reached_the_daily_limit(
     chat, backlog, roll_back, monkeypatch

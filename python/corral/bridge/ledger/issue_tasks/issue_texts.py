@@ -7,6 +7,7 @@ from typing import Final
 
 from corral.bridge.budgets import format_time
 from corral.bridge.domain import Reason
+from corral.bridge.ledger.issue_tasks.blocker_texts import describe_blockers
 from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET
 from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
 from corral.bridge.ledger.issue_tasks.pause_texts import CAUSES
@@ -109,6 +110,8 @@ def describe_outcome(task: IssueTask) -> str:
 
 
 def describe_wait(task: IssueTask, now: datetime, time_zone: str = "UTC") -> str:
+    if task.is_blocked:
+        return describe_blockers(task.blockers, is_in_cycle=task.is_in_cycle)
     until = task.own_wait_until
     if task.is_paused and until and until > now:
         return f"paused until {format_time(until, time_zone)}, because {_NO_BUDGET}"

@@ -27,6 +27,7 @@ from corral.core.wire.issues import DEFAULT_MODEL, Model
 
 SQL: Final = load_sql("corral.bridge", "sql/issues.sql")
 WAITING_MAX: Final = 200  # for each agent
+BLOCKER: Final = "blocker"  # an `own_wait`
 
 
 class IssueTaskState(StrEnum):
@@ -86,6 +87,9 @@ class IssueTask:
     own_wait: str | None
     own_wait_until: datetime | None
     paused_at: datetime | None
+    blockers: Sequence[str]
+    is_in_cycle: bool
+    anyway: bool
     last_cause: str | None
     strikes: int
 
@@ -104,9 +108,14 @@ class IssueTask:
         return self.state == IssueTaskState.WAITING and not self.continues
 
     @property
+    def is_blocked(self) -> bool:
+        """Whether it waits for its `blockers` to close."""
+        return self.state == IssueTaskState.WAITING and self.own_wait == BLOCKER
+
+    @property
     def is_paused(self) -> bool:
         """Whether a budget has stopped its last start. Its job may still be posting that."""
-        if not (self.own_wait and self.paused_at and self.started_at):
+        if self.own_wait in (None, BLOCKER) or not (self.paused_at and self.started_at):
             return False
         # An older bridge starts a task without clearing `own_wait`.
         return self.state != IssueTaskState.ENDED and self.paused_at >= self.started_at

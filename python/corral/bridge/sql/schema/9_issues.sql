@@ -55,9 +55,15 @@ CREATE TABLE bridge_issues (
     reply_start  text NOT NULL DEFAULT '',
 
     -- What it waits for by itself. `wait_cause` is what it shares with the tasks around it.
-    own_wait       text,  -- budget: that has stopped its turn
+    own_wait       text,  -- budget: that has stopped its turn; blocker: see below
     own_wait_until timestamptz,  -- when that is expected to pass
     paused_at      timestamptz,  -- the last time; if set, each start goes on with work that was begun
+
+    -- Its blockers; see corral/bridge/issues/blockers.py. While it waits for them, `due_at` is the next look.
+    blockers    text[]  NOT NULL DEFAULT '{}',  -- the open ones: '14', 'owner/name#14', or '' if unreadable
+    is_in_cycle boolean NOT NULL DEFAULT false,  -- they lead back to an issue on the way
+    blocked_at  timestamptz,  -- when the forge last said so
+    anyway      boolean NOT NULL DEFAULT false,  -- neither a blocker nor other work on the issue holds it back
 
     -- Its starts that did no work; see corral/bridge/issues/pause_rules.py
     worked_at      timestamptz,  -- when its last start first showed work
@@ -152,10 +158,16 @@ CREATE FUNCTION bridge_is_held_by_pause(task bridge_issues) RETURNS boolean LANG
                               AND i.state = 'running' AND NOT i.summarised AND i.worked_at IS NULL)))
 $$;
 
+-- Whether a task waits for another issue to close.
+CREATE FUNCTION bridge_is_blocked(task bridge_issues) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT task.state = 'waiting' AND task.own_wait IS NOT DISTINCT FROM 'blocker'
+$$;
+
 -- Whether a task has started and worked during this pause, or none is left for it.
 CREATE FUNCTION bridge_has_pause_ended(pause bridge_queue_pauses) RETURNS boolean LANGUAGE sql STABLE AS $$
-    SELECT coalesce(bool_and(state = 'ended') OR bool_or(worked_at IS NOT NULL AND started_at > pause.since), true)
-      FROM bridge_issues
+    SELECT coalesce(bool_and(state = 'ended' OR bridge_is_blocked(i))
+                    OR bool_or(worked_at IS NOT NULL AND started_at > pause.since), true)
+      FROM bridge_issues AS i
      WHERE ghost = pause.ghost AND project = coalesce(pause.project, project) AND NOT summarised
 $$;
 
