@@ -312,14 +312,22 @@ class Project(_Model):
     )
     issue_label: IssueLabel = ""
     issue_owner: IssueOwner = ""
+    forge_comments: Annotated[
+        bool, Flag("--forge-comments", "keep a comment with its task's state on each issue")
+    ] = Field(
+        default=False,
+        description="With a token: keep one comment with its task's state on each issue, and let a "
+        "follow-up turn reply on its pull request. Every reader of the repository sees them.",
+    )
 
     @model_validator(mode="after")
     def _check_clone_settings(self) -> Self:
         for key in ("base_branch", "copy_ignored", "check", "token_env"):
             if getattr(self, key) and self.checkout == "shared":
                 raise KeyPathError((key,), 'needs checkout = "clone"')
-        if self.issue_label and not self.token_env:
-            raise KeyPathError(("issue_label",), "needs token_env")
+        for key in ("issue_label", "forge_comments"):
+            if getattr(self, key) and not self.token_env:
+                raise KeyPathError((key,), "needs token_env")
         return self
 
 
