@@ -88,6 +88,41 @@ class Place:
     breaks_with: tuple[int, ...] = ()  # empty if the base is enough; they may be merged by now
 
 
+class Lifecycle(StrEnum):
+    OPEN = "open"
+    MERGED = "merged"
+    CLOSED = "closed"  # without a merge
+
+
+class Checks(StrEnum):
+    """The result of all checks of a pull request's latest commit, with Corral's own."""
+
+    PASSED = "passed"
+    FAILED = "failed"
+    PENDING = "pending"
+    NOT_RUN = "not_run"  # one was cancelled, is missing, or waits for a person
+    NONE = "none"  # nothing has checked it
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PullFacts:
+    """What the last poll has read about a pull request. No default is proof that it is ready."""
+
+    pull: Id = ""  # as in its events
+    url: _Text = ""  # the forge's text
+    lifecycle: Lifecycle = Lifecycle.OPEN
+    is_draft: bool = False
+    checks: Checks = Checks.UNKNOWN
+    has_conflict: bool | None = None  # with its base; None while that is unknown
+    has_requested_changes: bool | None = None  # by a writer; None if its reviews cannot be read
+    additions: int | None = None  # lines; None if the forge does not say
+    deletions: int | None = None
+    place: Place | None = None  # None if it is the only one on its base
+    is_turn_due: bool = False  # a follow-up turn is about to be sent
+    is_in_use: bool = False  # a request works on it, or waits for a retry to do so
+
+
 @dataclass(frozen=True, slots=True)
 class Entry:
     """One open pull request in a report. `title` and `url` are the forge's text."""
@@ -101,6 +136,7 @@ class Entry:
     # Of these facts; None if the forge has not been asked yet.
     age_s: Annotated[int | None, lambda value: None if value is None else int(value)]
     place: Place | None = None  # None if it is the only one on its base
+    facts: PullFacts | None = None  # without their `place`; release 0.11 sends none
 
 
 @dataclass(frozen=True, slots=True)

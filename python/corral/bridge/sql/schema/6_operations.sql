@@ -113,10 +113,12 @@ CREATE TABLE bridge_task_costs (
     issue text,  -- in bridge_issues; a person's reply to that task has a row of its own
     origin text,  -- of its first job
     is_guess boolean NOT NULL DEFAULT false,  -- some calls count at a price that is not their own
+    pull text,  -- in bridge_pulls, if the task follows that up
 
     PRIMARY KEY (ghost, task)
 ) WITH (fillfactor = 70);
 CREATE INDEX bridge_task_costs_by_issue ON bridge_task_costs (issue) WHERE issue IS NOT NULL;
+CREATE INDEX bridge_task_costs_by_pull ON bridge_task_costs (pull) WHERE pull IS NOT NULL AND issue IS NULL;
 CREATE INDEX bridge_task_costs_by_age ON bridge_task_costs (changed_at);
 
 -- The totals that a task has reached in each quarter of an hour, if the proxy has counted its calls.
@@ -139,11 +141,14 @@ CREATE FUNCTION bridge_add_task_cost() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     paying_task text := coalesce(NEW.cost_task, bridge_first_job(NEW));
 BEGIN
-    INSERT INTO bridge_task_costs AS t (ghost, task, cost, issue, origin)
-    VALUES (NEW.ghost, paying_task, NEW.cost - OLD.cost, NEW.issue,
+    INSERT INTO bridge_task_costs AS t (ghost, task, cost, pull, issue, origin)
+    VALUES (NEW.ghost, paying_task, NEW.cost - OLD.cost, NEW.pull,
+            coalesce(NEW.issue, (SELECT task_id FROM bridge_issue_facts AS f JOIN bridge_issues AS i USING (task_id)
+                                  WHERE f.pull = NEW.pull AND i.ghost = NEW.ghost ORDER BY i.seq DESC LIMIT 1)),
             (SELECT origin FROM bridge_delegations WHERE job_id = paying_task))
     ON CONFLICT (ghost, task) DO UPDATE
        SET cost = t.cost + excluded.cost, issue = coalesce(t.issue, excluded.issue),
+           pull = coalesce(t.pull, excluded.pull),
            origin = coalesce(t.origin, excluded.origin), changed_at = statement_timestamp();
     RETURN NULL;
 END $$;

@@ -119,18 +119,48 @@ CREATE FUNCTION bridge_name_issue_pull() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE bridge_issues SET pull_number = NEW.number
      WHERE room_id = NEW.room_id AND ghost = NEW.ghost AND job_id = NEW.task AND pull_number IS NULL;
+    INSERT INTO bridge_issue_facts AS f (task_id, pull, pull_number)
+    SELECT task_id, NEW.pull, NEW.number FROM bridge_issues
+     WHERE room_id = NEW.room_id AND ghost = NEW.ghost AND job_id = NEW.task AND pull_number = NEW.number
+    ON CONFLICT (task_id) DO UPDATE SET pull = excluded.pull WHERE f.pull IS NULL;
     RETURN NULL;
 END $$;
 CREATE TRIGGER bridge_name_issue_pull AFTER INSERT OR UPDATE OF task ON bridge_pulls
     FOR EACH ROW EXECUTE FUNCTION bridge_name_issue_pull();
 
--- What an issue task has cost, with the replies to it. All are NULL if nothing was reported.
+-- What the forge has last said about an issue task's pull request and issue; see
+-- corral/bridge/issues/forge_watch.py. It has no text of the forge's but a link and a branch's name.
+CREATE TABLE bridge_issue_facts (
+    task_id         text PRIMARY KEY REFERENCES bridge_issues ON DELETE CASCADE,
+    pull            text,  -- as in bridge_pulls
+    pull_number     integer,  -- the facts hold only while this is the task's
+    pull_lifecycle  text,  -- a `core.wire.pulls.Lifecycle`; NULL until it is read
+    pull_facts      text,  -- a `core.wire.pulls.PullFacts`, as JSON
+    pull_read_at    timestamptz,
+    is_issue_closed boolean NOT NULL DEFAULT false,
+    staleness       text    NOT NULL DEFAULT '',  -- why they may be outdated, as a clause
+    confirmed_at    timestamptz  -- at the agent's last report on this task
+);
+CREATE INDEX bridge_issue_facts_by_pull ON bridge_issue_facts (pull);
+
+-- A pull request's follow-up turns count for its task, also those from before the two were linked.
+CREATE FUNCTION bridge_link_pull_costs() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE bridge_task_costs AS t SET issue = NEW.task_id FROM bridge_issues AS i
+     WHERE i.task_id = NEW.task_id AND t.ghost = i.ghost AND t.pull = NEW.pull AND t.issue IS NULL;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER bridge_link_pull_costs AFTER INSERT OR UPDATE OF pull ON bridge_issue_facts
+    FOR EACH ROW WHEN (NEW.pull IS NOT NULL) EXECUTE FUNCTION bridge_link_pull_costs();
+
+-- What an issue task has cost, with its retries, the replies to it and its pull request's follow-up
+-- turns, also with an agent from which it has moved. All are NULL if nothing was reported.
 CREATE FUNCTION bridge_issue_cost(
     ghost text, task_id text, job_id text, OUT cost float8, OUT has_unpriced boolean, OUT is_guess boolean
 )
 LANGUAGE sql STABLE AS $$
     SELECT sum(t.cost), bool_or(t.has_unpriced), bool_or(t.is_guess) FROM bridge_task_costs AS t
-     WHERE t.ghost = $1 AND (t.issue = $2 OR t.task = $3)
+     WHERE t.issue = $2 OR t.ghost = $1 AND t.task = $3
 $$;
 
 -- Whether a task has moved here from an agent that still has open tasks of its owner. Tasks move one
