@@ -277,6 +277,7 @@ def _build_request(
         thread_root=row["thread_root"],
         context_key=_find_chat_key(row),
         plain=row["plain"],
+        title=entry.title,
         digest=entry.digest,
         handed_over_s=report.forge_time_s,
         instructions=instructions,

@@ -129,7 +129,10 @@ UPDATE bridge_issues SET state = 'waiting', obstacle = $2 WHERE task_id = $1 AND
 -- With $4, a `!retry` may still need its instructions.
 UPDATE bridge_issues
    SET state = 'ended', reason = $2, obstacle = $3, ended_at = statement_timestamp(),
-       instructions = CASE WHEN $4 THEN instructions END
+       instructions = CASE WHEN $4 THEN instructions END,
+       stopped_by = CASE WHEN $2 = 'stopped' THEN coalesce(
+           (SELECT canceled_by FROM bridge_delegations
+             WHERE issue = $1 AND origin IN ('issue', 'label') ORDER BY seq DESC LIMIT 1), stopped_by) END
  WHERE task_id = $1 AND state = 'running';
 
 -- name: reopen

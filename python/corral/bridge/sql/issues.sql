@@ -40,6 +40,9 @@ INSERT INTO bridge_issues (task_id, ghost, project, repository, number, digest, 
                            handed_over_s)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16);
 
+-- name: set_title
+UPDATE bridge_issues SET title = $2 WHERE task_id = $1;
+
 -- name: set_model
 UPDATE bridge_issues SET model = $2, model_name = $3 WHERE task_id = $1;
 
@@ -53,6 +56,9 @@ RETURNING *;
 -- name: mark_stopped
 -- The scheduler ends these once they have no open job, instead of letting them wait again.
 UPDATE bridge_issues SET reason = 'stopped' WHERE task_id = ANY ($1::text[]) AND state = 'running';
+
+-- name: record_stopper
+UPDATE bridge_issues SET stopped_by = nullif($2, '') WHERE task_id = ANY ($1::text[]) AND state <> 'ended';
 
 -- name: record_stops
 -- Those of the tasks $1 that were paused may have a pull request, and no job whose stop ends its follow-ups.

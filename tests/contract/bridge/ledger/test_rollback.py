@@ -201,6 +201,15 @@ async def test_a_waiting_task_with_the_forges_facts(chat, backlog, roll_back):
     assert list_started(await roll_back()) == [1]
 
 
+@kind("bridge/issue_lists")
+async def test_a_waiting_task_with_a_title(chat, backlog, roll_back):
+    chat.agent.card_answer = ports.Unreachable("offline")
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await chat.ledger.execute("UPDATE bridge_issues SET title = 'Odd total'")
+    assert list_started(await roll_back()) == [1]
+
+
 @kind("bridge/counted_costs")
 async def test_a_guessed_cost_that_has_reached_the_daily_limit(
     chat, backlog, roll_back, monkeypatch

@@ -7,6 +7,8 @@ issue_runs       what a task may wait for, and how many run at once
 queue_pauses     a shared fault, for which an agent's or a project's tasks wait
 pull_checks      what is known about a pull request that no result has named
 forge_facts      what the forge has last said about a task's pull request and issue
+states           the one state that follows from all of these
+overview         reads that state's facts, for a set of tasks
 issue_texts      the wording of those states
 blocker_texts    the wording of a wait for blockers
 pause_texts      the wording of the queue's pauses

@@ -85,6 +85,15 @@ def format_obstacle(obstacle: Obstacle, number: str, *, was_paused: bool) -> str
     return text
 
 
+def describe_ending(task: IssueTask) -> str:
+    """Say why a task has ended before its work was done."""
+    reason = task.reason or ""
+    if reason not in _OBSTACLES:
+        return _ENDINGS.get(reason, "it failed")
+    verb = "it did not go on after its pause" if task.paused_at else "not started"
+    return f"{verb}, because {_OBSTACLES[reason]}"
+
+
 def describe_outcome(task: IssueTask) -> str:
     """Name an ended task's pull request, or say why there is none, or that this is unknown."""
     if is_pull_unknown(task):

@@ -56,6 +56,7 @@ class IssueTask:
     project: str
     repository: str
     number: int
+    title: str
     digest: str
     handed_over_s: int
     by_label: bool
@@ -78,6 +79,7 @@ class IssueTask:
     job_id: str | None
     started_at: datetime | None
     reason: str | None
+    stopped_by: str | None
     pull_number: int | None
     pull_url: str | None
     pull_check: str | None
@@ -135,6 +137,7 @@ class IssueRequest:
     thread_root: str | None = None
     context_key: str | None = None  # of the chat; None: the room's conversation
     plain: bool = False  # answered as in a direct chat
+    title: str = ""
     digest: str = ""
     handed_over_s: int = 0
     by_label: bool = False
@@ -200,6 +203,8 @@ async def _insert_task(connection: Connection, request: IssueRequest) -> None:
         stopped is not None,
         request.handed_over_s,
     )
+    if request.title:
+        await connection.execute(SQL["set_title"], request.task_id, storable(request.title))
     if request.model != DEFAULT_MODEL:
         model = (request.model.value, request.model.name)
         await connection.execute(SQL["set_model"], request.task_id, *model)
@@ -234,10 +239,11 @@ async def end_waiting(
     return list(map(IssueTask.of, await connection.fetch(SQL["end_waiting"], task_ids, ending)))
 
 
-async def stop(connection: Connection, tasks: Sequence[IssueTask]) -> None:
+async def stop(connection: Connection, tasks: Sequence[IssueTask], by: str = "") -> None:
     """End the tasks that wait, and keep the others from waiting again. Cancel their jobs too."""
     task_ids = [task.task_id for task in tasks]
     await connection.execute(SQL["record_stops"], task_ids)
+    await connection.execute(SQL["record_stopper"], task_ids, by)
     await end_waiting(connection, task_ids, Ending.STOPPED)
     await connection.execute(SQL["mark_stopped"], task_ids)
 

@@ -53,7 +53,7 @@ async def stop_issue(connection: Connection, stop: RoomNotice) -> None:
 async def _stop_task(connection: Connection, stop: RoomNotice, task: IssueTask) -> str:
     """Stop the task with its background work and its follow-ups, and return the reply."""
     jobs = await cancel_jobs(connection, stop, context_id=task.context_id)
-    await issues.stop(connection, [task])
+    await issues.stop(connection, [task], stop.sender)
     if task.state != IssueTaskState.ENDED or any(job["origin"] in ISSUE_ORIGINS for job in jobs):
         paragraphs = [stop_texts.format_issue_stop(task.number)]
     elif jobs:
@@ -95,7 +95,7 @@ async def stop_all(connection: Connection, stop: RoomNotice, later: Sequence[str
     await retries.cancel_retries(connection, replace(stop, any_agent=True, thread_root=None))
     timed_retries = await connection.fetchval(SQL["read_reply"], stop.notice_id)
     tasks = await issues.list_open(connection, stop.room_id, stop.sender)
-    await issues.stop(connection, tasks)
+    await issues.stop(connection, tasks, stop.sender)
     jobs = await cancel_jobs(
         connection, stop, room_id=stop.room_id, sender=stop.sender, later=later
     )

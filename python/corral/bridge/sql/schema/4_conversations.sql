@@ -65,6 +65,8 @@ CREATE TABLE bridge_room_notices (
     command     text,  -- content: an `!issue` that has no reply yet
     command_age_s float8    NOT NULL DEFAULT 0,  -- how old its message was at created_at
     plain       boolean     NOT NULL DEFAULT false,  -- its tasks are answered as in a direct chat
+    selection   text,  -- of an `!issues`: 'all', or issues' numbers
+    issue       text,  -- the task in bridge_issues that a reply to it reaches
 
     -- Outcome
     event_id    text,

@@ -9,6 +9,7 @@ CREATE TABLE bridge_issues (
     project      text        NOT NULL,
     repository   text        NOT NULL,
     number       integer     NOT NULL,
+    title        text        NOT NULL DEFAULT '',  -- content: the forge's text at the hand-over
     digest       text        NOT NULL,
     handed_over_s bigint     NOT NULL DEFAULT 0,  -- by the forge's clock; 0: unknown
     by_label     boolean     NOT NULL,
@@ -43,6 +44,7 @@ CREATE TABLE bridge_issues (
     -- Outcome
     obstacle     text,  -- what the runner has found at the last start
     reason       text,  -- a `ledger.issues.Ending`, an obstacle, a failure's kind, or its job's reason
+    stopped_by   text,  -- who last stopped it
     pull_number  integer,
     pull_url     text,
     pull_check   text,  -- a `ledger.pull_checks.PullCheck`, if the forge must be asked for one
