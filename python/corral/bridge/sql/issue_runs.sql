@@ -150,6 +150,13 @@ RETURNING true;
 -- name: record_pull
 UPDATE bridge_issues SET pull_number = $2, pull_url = $3 WHERE task_id = $1;
 
+-- name: record_outcome
+-- Job $2 has worked on task $1. With NULL for $5 it has no reply, so the last one stays.
+UPDATE bridge_issues SET outcome = $3, outcome_line = $4, reply_start = coalesce($5, reply_start)
+ WHERE task_id = $1
+   AND (outcome, outcome_line, reply_start) IS DISTINCT FROM ($3, $4, coalesce($5, reply_start))
+   AND NOT EXISTS (SELECT FROM bridge_delegations WHERE job_id = $2 AND is_command);
+
 -- name: record_model
 UPDATE bridge_issues SET model_name = $2 WHERE task_id = $1 AND model_name <> $2;
 

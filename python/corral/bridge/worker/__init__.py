@@ -7,6 +7,6 @@
     5. reply         posts the result, and finishes the job
 
 The steps share `job`, `posts`, `retries` and `spending`. `late_tasks` handles what an agent starts
-by itself. `issue_tasks` and `issue_pauses` are the worker's part in `bridge.issues`. `denials`
+by itself. The `issue_` modules are the worker's part in `bridge.issues`. `denials`
 posts the notice of a job that never ran, worded with `hints`.
 """

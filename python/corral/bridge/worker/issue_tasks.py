@@ -19,7 +19,7 @@ from corral.bridge.ledger.issue_tasks.issue_runs import (
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.jobs import Change
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
-from corral.bridge.worker import issue_setbacks
+from corral.bridge.worker import issue_outcomes, issue_setbacks
 from corral.bridge.worker.job.context import JobRun
 from corral.core import codec
 from corral.core.crashpoints import crashpoint
@@ -65,7 +65,7 @@ async def _wait_for_process(run: JobRun, processes: int) -> None:
 
 
 async def record_progress(run: JobRun, view: ports.TaskView) -> None:
-    """Store that the task has done work, and the model and pull request that any turn names."""
+    """Store that the task has done work, and what any turn says about it."""
     job = run.job
     if job.origin in ISSUE_ORIGINS and issue_setbacks.shows_work(job, view):
         await _write_task(run, queue_pauses.SQL["record_work"])
@@ -74,6 +74,8 @@ async def record_progress(run: JobRun, view: ports.TaskView) -> None:
     result = view.facts.issue_result
     if job.issue and result and result.pull_number:
         await _write_task(run, SQL["record_pull"], result.pull_number, result.pull_url)
+    if job.issue and (said := issue_outcomes.read_statement(job, view)):
+        await _write_task(run, SQL["record_outcome"], job.job_id, *said)
 
 
 async def _write_task(run: JobRun, statement: str, *values: object) -> None:

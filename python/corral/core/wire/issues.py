@@ -32,6 +32,7 @@ PROCESSES_PARAMETER: Final = "processesMax"
 QUERY: Final = "/corral-issues"
 _PROJECT_MARK: Final = "in:"
 NUMBERS_MAX: Final = 50
+OUTCOME_LINE_MAX_CHARS: Final = 300
 TIME_MAX_S: Final = 2**35
 
 

@@ -19,13 +19,17 @@ class OutageError(UnavailableError):
         self.wait_s = wait_s
 
 
-def describe_subject(reference: str | None = None) -> dict[str, Any]:
-    """Return the number or link, or else the clone's branch and commit, and where that is."""
+def require_proxy() -> None:
     if not os.environ.get(URL_VARIABLE):
         raise UsageError(
             "this works only in an isolated agent's conversation, in a project with a token",
             hint="the operator sets the project's token_env, or --project-token",
         )
+
+
+def describe_subject(reference: str | None = None) -> dict[str, Any]:
+    """Return the number or link, or else the clone's branch and commit, and where that is."""
+    require_proxy()
     if reference:
         return {"reference": reference}
     commit = _run_git("rev-parse", "--verify", "HEAD")

@@ -6,7 +6,7 @@ import click
 
 from corral.core.errors import UsageError
 from corral.cowboy.cli.check_wait import wait_for_checks
-from corral.cowboy.cli.forge_client import ask_proxy, describe_subject
+from corral.cowboy.cli.forge_client import ask_proxy, describe_subject, require_proxy
 from corral.cowboy.cli.post import load_secrets
 
 BODY_FILE_MAX_BYTES: Final = 256 * 1024  # more than the longest description
@@ -121,7 +121,7 @@ def wait(number: str | None, timeout_s: int, settle_s: int) -> int:
 
 @click.group(cls=_Group)
 def issue() -> None:
-    """Read the project's issues.
+    """Read issues, and state a task's result.
 
     For an isolated agent, in a project with a token.
 
@@ -145,6 +145,23 @@ def show_issue(number: str, page: int) -> None:
       cowboy issue show 2
     """
     click.echo(ask_proxy("issue", describe_subject(number) | {"page": page})["text"])
+
+
+@issue.command("result")
+@click.argument("outcome", type=click.Choice(["asks", "no-change", "failed"]))
+@click.argument("line")
+def state_result(outcome: str, line: str) -> None:
+    """Say why the task's issue is unresolved.
+
+    LINE is the question, or the reason. It holds for this turn, and a repeat replaces it.
+
+    \b
+    Example:
+      cowboy issue result asks "Which currency is the total in?"
+    """
+    require_proxy()
+    request = {"outcome": outcome.replace("-", "_"), "line": load_secrets().redact_json(line)}
+    click.echo(ask_proxy("result", request)["text"])
 
 
 def _read_body(file: IO[bytes]) -> str:

@@ -16,6 +16,7 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, StorageError, UnavailableError, UsageError
+from corral.core.wire.run_facts import RunFacts
 from corral.core.wire.waits import STARTED, Wait
 from corral.cowboy import crashpoints
 from corral.cowboy.config import EchoRunner, SourceConfig
@@ -185,9 +186,12 @@ class Engine:
             case Late() if self.verified:  # the runner repeats it
                 crashpoint(crashpoints.LATE_RECEIVED)
                 self.post(lambda: late_turns.accept_from_runner(self.machine, self.ledger, event))
-            case RunState(turn, attempt, phase, held_result, work, failure, lost_cost):
+            case RunState(turn, attempt, phase, held_result, work, failure, lost_cost, of_issue):
                 if lost_cost:
                     self.post(lambda: self.machine.on_cost(turn, attempt, lost_cost))
+                if of_issue:
+                    found = RunFacts(issue_result=of_issue).to_json()
+                    self.post(lambda: self.machine.on_lost_facts(turn, attempt, found))
                 self.post(
                     lambda: self.machine.on_run_state(
                         turn, attempt, phase, held_result, work, failure

@@ -5,15 +5,15 @@ A failure has one field for each known fact, such as `corral_nothing_ran`. The o
 
 from collections.abc import Mapping
 from dataclasses import asdict
+from typing import Any
 
 from corral.core.wire import run_facts, status_facts
 from corral.core.wire.status_facts import FACTS_FIELD, NO_FAILURE, Failure, StatusFacts
-from corral.runner.protocol.messages import RunResult
 
 
-def encode_facts(result: RunResult, *, is_late: bool) -> dict[str, bytes]:
+def encode_facts(stated: Mapping[str, Any], *, is_late: bool) -> dict[str, bytes]:
     """Return the field for the facts that are no failure's. Only late output can be an event."""
-    facts = status_facts.select_carried(result.facts)
+    facts = status_facts.select_carried(stated)
     carried = {name: facts[name] for name in facts if is_late or name not in run_facts.EVENTS}
     encoded = StatusFacts(carried=carried).encode() if carried else ""
     return {FACTS_FIELD: encoded.encode()} if encoded else {}

@@ -4,11 +4,12 @@ No I/O. Each method changes turns, records the changes in the tick's batch, and 
 runner orders, acknowledgements and outbox entries. The caller commits the batch first.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from corral.core.errors import UsageError
 from corral.core.wire import attachments, costs, push_line, waits
-from corral.core.wire.status_facts import NO_FAILURE, Failure
+from corral.core.wire.status_facts import FACTS_FIELD, NO_FAILURE, Failure
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.waits import Wait
 from corral.cowboy import crashpoints
@@ -278,6 +279,14 @@ class TurnMachine:
         if turn.task_cost != known and turn in self.turns.reported:
             self.turns.reported[turn] = ""
 
+    def on_lost_facts(self, turn_id: str, attempt: int, facts: Mapping[str, Any]) -> None:
+        """Keep an interrupted run's facts for its notice, unless the turn may run again."""
+        turn = self.find_dispatched(turn_id, attempt)
+        if turn is None or self.config.on_interrupt is not OnInterrupt.NOTIFY:
+            return
+        if fields := encode_facts(facts, is_late=False):
+            self._add_reply_fields(turn, fields)
+
     def on_finished(self, turn_id: str, attempt: int, result: RunResult) -> None:
         """A run and its children have exited. The runner may drop the result after the commit."""
         self.turns.orders.forget.append((turn_id, attempt))
@@ -293,10 +302,11 @@ class TurnMachine:
             if not result.went:
                 self.redispatch_unstarted(turn)
             elif cancelled:
-                if facts := encode_facts(result, is_late=False):
+                if facts := encode_facts(result.facts, is_late=False):
                     self._add_reply_fields(turn, facts)
                 self.finish_cancellation(turn, result.cost_micros, result.work, result.failure)
             else:
+                self.on_lost_facts(turn_id, attempt, result.facts)
                 self.apply_interrupt_policy(turn, result.work, result.failure)
             return
         if result.outcome == RunOutcome.SESSION_ENDED:
@@ -331,7 +341,7 @@ class TurnMachine:
             fields[HEARD_FIELD] = result.heard
         if result.work:
             fields[WORK_FIELD] = result.work
-        fields |= encode_facts(result, is_late=turn.late)
+        fields |= encode_facts(result.facts, is_late=turn.late)
         fields |= encode_failure(result.failure)
         if result.transcription:
             is_ok = result.transcription == TRANSCRIPTION_OK
@@ -428,6 +438,8 @@ class TurnMachine:
         fields = {WORK_FIELD: work} if work else {}
         if not notifies:  # the policy itself decides what follows
             failure = failure.keep_effects()
+        elif facts := (turn.reply_fields or {}).get(FACTS_FIELD):  # from `on_lost_facts`
+            fields[FACTS_FIELD] = facts
         fields |= encode_failure(failure)
         if fields or turn.task_cost:
             self._add_reply_fields(turn, fields)

@@ -128,7 +128,7 @@ class PushReports:
         """Tell the listeners of the message, and add the line with its closing sentences."""
         self.on_message(channel, result, entries, statuses)
         cost = self._record_cost(channel, result)
-        result = issue_results.add_pull(channel, result, statuses)
+        result = issue_results.add_result(channel, result, statuses)
         if line.is_empty:
             return result
         if cost is not None and result.failure.kind != Kind.TASK_CAP:  # whose notice has it

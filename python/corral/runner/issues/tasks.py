@@ -4,6 +4,7 @@ The bridge keeps the tasks. The runner only remembers which conversations have w
 because their journals lead to its pull requests.
 """
 
+import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -26,7 +27,7 @@ from corral.core.wire.run_facts import RunFacts
 from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
 from corral.runner.forge.child_messages import IssueQuery
 from corral.runner.forge.conversations import SHARED_HOME, read_home
-from corral.runner.forge.records import hand_overs, journal
+from corral.runner.forge.records import hand_overs, journal, outcomes
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.issues import texts
@@ -164,19 +165,26 @@ class IssueTasks:
         """
         record = channel.read_record(records.ISSUE)
         text = os.fsdecode(request.prompt)
-        instructions = texts.format_prompt(assignment)
-        if not assignment.starts:
-            if not (request.order.text or request.files):  # only a command
-                return Start(request.prompt)
-            if "task" in record:
-                is_retry = bool(record["task"]) and record["task"] == request.origin.task
-                repeated = instructions if is_retry else ""
-                return Start(os.fsencode(join_paragraphs(text, repeated)))
+        if not (assignment.starts or request.order.text or request.files):  # only a command
+            return Start(request.prompt)
+        outcomes.begin_task(channel, request.origin.task)
+        project = self._plan.projects.get(assignment.project, {})
+        is_published = bool(project.get("forge_comments"))
+        instructions = texts.format_prompt(assignment, is_published=is_published)
+        if not assignment.starts and "task" in record:
+            is_retry = bool(record["task"]) and record["task"] == request.origin.task
+            repeated = instructions if is_retry else ""
+            return Start(os.fsencode(join_paragraphs(text, repeated)))
         self._open_hint(assignment.project).confirm(assignment.number)
         if found := await self._find_obstacle(channel, assignment):
             return Start(refusal=report_obstacle(found))
         channel.write_record(records.ISSUE, record | {"task": request.origin.task}, flush=True)
         return Start(os.fsencode(join_paragraphs(instructions, text)))
+
+    def record_answer(self, channel: Channel) -> None:
+        """Clear the stated outcome, because a person has answered a question within the turn."""
+        with contextlib.suppress(OSError):  # the answer must still reach the agent
+            outcomes.clear_outcome(channel)
 
     async def _find_obstacle(self, channel: Channel, assignment: Assignment) -> Result | None:
         project = channel.read_record(records.PROJECT).get("name", "")

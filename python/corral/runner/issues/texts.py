@@ -35,14 +35,26 @@ _STEPS: Final = (
     "only if you cannot go on without an answer. If the issue needs no change, or you cannot do "
     "it, open no pull request. Then reply briefly with what you did, or why you did nothing."
 )
+_RESULT: Final = (
+    "Before you end this or a later turn with the issue unresolved, run one of "
+    '`cowboy issue result asks "your question"`, `cowboy issue result no-change "why"` and '
+    '`cowboy issue result failed "why"`. Write one short line that is clear without your reply.'
+)
+_PUBLISHED: Final = (
+    "That line is published on the issue, so put nothing private from this chat in it. Your reply "
+    "is not published."
+)
+_UNPUBLISHED: Final = "That line is shown in the chat, and is not published on the issue."
 
 
-def format_prompt(assignment: Assignment) -> str:
-    """Return the instructions for a task."""
+def format_prompt(assignment: Assignment, *, is_published: bool) -> str:
+    """Return the instructions for a task. `is_published` is the project's `forge_comments`."""
     opening = _OPENING.format(number=assignment.number)
     if assignment.continues:
         opening = f"{opening} {_CONTINUATION}"
-    return join_paragraphs(opening, _STEPS.format(number=assignment.number))
+    audience = _PUBLISHED if is_published else _UNPUBLISHED
+    steps = _STEPS.format(number=assignment.number)
+    return join_paragraphs(opening, steps, f"{_RESULT} {audience}")
 
 
 def format_unreadable(error: str) -> str:

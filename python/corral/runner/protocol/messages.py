@@ -26,6 +26,7 @@ from corral.core import codec
 from corral.core.shapes import as_object
 from corral.core.wire import costs
 from corral.core.wire.costs import TaskCost
+from corral.core.wire.issues import Result
 from corral.core.wire.run_facts import RunFacts
 from corral.core.wire.status_facts import NO_FAILURE, Failure, read_failure
 from corral.core.wire.values import OptionalFlag, require
@@ -280,6 +281,7 @@ class RunState:
     work: bytes = field(default=b"", repr=False)  # of an unknown run; see `RunResult`
     failure: Failure = NO_FAILURE  # likewise
     task_cost: _Cost = None  # likewise
+    issue_result: Result | None = None  # likewise, from among its facts
 
 
 @dataclass(frozen=True, slots=True)

@@ -447,6 +447,8 @@ class AcpRun(BaseRun):
             return self._show(question, f"{problem}\n\n")
 
         conversation.question = None
+        if request.origin.issue and isinstance(pending, Form):
+            self._source.issues.record_answer(conversation.workplace.channel)
         crashpoint(crashpoints.DECIDED)  # the agent gets the response in a later step of the loop
         if pending.allowed.done():
             _log.info("approval_decided", approval=question.id, allowed=pending.allowed.result())

@@ -75,6 +75,15 @@ class Issue(TypedDict):
     digest: NotRequired[str]
 
 
+class IssueOutcome(TypedDict, total=False):
+    """What an issue task's agent has stated in its current `task`; see `forge.records.outcomes`."""
+
+    task: str
+    outcome: str
+    line: str
+    journal_end: int  # the offset in the conversation's journal at that time
+
+
 Claims = dict[str, tuple[int, int]]  # offsets in the push log, by turn
 
 SESSION: Final = "session"
@@ -122,12 +131,13 @@ FORGE_REQUEST: Final = "forge-request"  # see `follow.tracker`
 FORGE_SIGHTINGS: Final = "forge-sightings"  # see `forge.records.sightings`
 FOLLOW_UP: Final = Record("follow-up", FollowUp)
 ISSUE: Final = Record("issue", Issue)
+ISSUE_OUTCOME: Final = Record("issue-outcome", IssueOutcome)
 REFUSED_CHOICES: Final = Record("refused-choices", list[str], "tasks")  # see `acp.workplace`
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
     *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, FORGE_CLAIMS, SHORT_CLONE, SERVES_CHAT),
-    *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP, ISSUE, REFUSED_CHOICES),
+    *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP, ISSUE, ISSUE_OUTCOME, REFUSED_CHOICES),
 )
 
 STEERING: Final = Record("steering", str, "turn")  # the last one with a correction

@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from corral.core.failures.kinds import Kind
-from corral.core.wire import costs
+from corral.core.wire import costs, run_facts, status_facts
 from corral.core.wire.costs import TASK_COST_FIELD, TaskCost
+from corral.core.wire.issues import Result
 from corral.core.wire.status_facts import Failure
 from corral.cowboy.engine.budget_pause import PAUSE_MAX_MS, PAUSE_MS, BudgetPause
 from corral.runner.protocol import messages
@@ -101,3 +102,16 @@ def test_steady_results_do_not_starve_a_waiting_turn(model):
     for now_ms in range(1_000, PAUSE_MAX_MS + 1, 1_000):
         pause.begin(now_ms)
     assert pause.find_end_ms(turn, PAUSE_MAX_MS) == 1_000 + PAUSE_MAX_MS
+
+
+def test_an_interrupted_turn_keeps_its_issue_result_beside_its_failure(model):
+    turn = model.turn(ask(model, b"red")).id
+    found = Result(outcome="asks", outcome_line="Which?")
+    failure = Failure(pushes="It has pushed.")
+    model.runner.runs.clear()
+    tell(model, RunState(turn, 1, RunPhase.UNKNOWN, None, failure=failure, issue_result=found))
+    model.settle_all()
+    notice = model.redis.outbox[-1]
+    facts = status_facts.decode(notice[status_facts.FACTS_FIELD])
+    assert notice["outcome"] == "interrupted"
+    assert run_facts.read(facts.carried).issue_result == found

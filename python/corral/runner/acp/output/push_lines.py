@@ -46,7 +46,8 @@ class PushLines:
             lost = RunResult(RunOutcome.KILLED, b"", "", went=True, failure=state.failure)
             lost = replace(lost, work=state.work, task_cost=state.task_cost)
             lost = await self._add_line(session, state.turn, lost, is_stop=is_stop)
-            send(replace(state, failure=lost.failure))
+            issue_result = run_facts.read(lost.facts).issue_result
+            send(replace(state, failure=lost.failure, issue_result=issue_result))
 
         if session := self._work.read_session(state.turn):
             task = report_errors(asyncio.create_task(complete()))

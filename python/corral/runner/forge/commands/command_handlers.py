@@ -15,7 +15,7 @@ from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.commands import pull_opening, pull_reports
+from corral.runner.forge.commands import issue_outcomes, pull_opening, pull_reports
 from corral.runner.forge.commands.command_requests import CommandRequest, parse_command_request
 from corral.runner.forge.commands.references import Reference, parse_reference
 from corral.runner.forge.reading import screening
@@ -28,21 +28,26 @@ from corral.runner.forge.statuses.status import Facts, make_status
 
 async def serve_pull_request(route: ForgeRoute, request: web.BaseRequest) -> web.Response:
     """Respond to `POST /pr/...` with the command's result or error."""
-    handler = _COMMANDS.get(request.path)
-    if handler is None or request.method != "POST":
+    if request.path not in (*_COMMANDS, issue_outcomes.PATH) or request.method != "POST":
         return web.Response(status=HTTPStatus.NOT_FOUND, text="Use `cowboy pr`.\n")
     try:
-        _check_route(route)
-        stems = await asyncio.to_thread(home_branches.list_stems, route)
-        command = parse_command_request(route, stems, await request.read())
-        async with open_forge(route) as forge:
-            result = await handler(forge, command)
+        result = await _run_command(route, request.path, await request.read())
     except CorralError as error:
         result = {"error": error.message, "hint": error.hint}
         result["is_usage"] = isinstance(error, UsageError)
         if isinstance(error, ForgeError) and error.is_temporary:
             result["retry_after_s"] = error.wait_s
     return web.json_response(body=hide_token(route, json.dumps(result).encode()))
+
+
+async def _run_command(route: ForgeRoute, path: str, data: bytes) -> dict[str, Any]:
+    if path == issue_outcomes.PATH:
+        return await issue_outcomes.state_outcome(route, data)
+    _check_route(route)
+    stems = await asyncio.to_thread(home_branches.list_stems, route)
+    command = parse_command_request(route, stems, data)
+    async with open_forge(route) as forge:
+        return await _COMMANDS[path](forge, command)
 
 
 def _check_route(route: ForgeRoute) -> None:

@@ -2,6 +2,6 @@
 
 lookups         asks the forge about its branches, through the child process `lookup_main`
 push_texts      words the line that `forge.push_reports` adds to a message
-issue_results   names an issue task's pull request among its results' facts
+issue_results   names an issue task's pull request and outcome among its results' facts
 pull_search     asks the forge for it if no result has, through `pull_search_main`
 """
