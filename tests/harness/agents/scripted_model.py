@@ -403,6 +403,8 @@ class Handler(BaseHTTPRequestHandler):
         keys = [self.headers[name] for name in KEY_HEADERS if name in self.headers]
         entry = {"role": role, "text": text, "model": model, "keys": keys}
         entry["notes"] = re.findall(r'Note from the chat[^"]*', json.dumps(body))
+        if pictures := re.findall(r'"data": "(iVBORw0KGgo[^"]*)"', json.dumps(body)):
+            entry["pictures"] = pictures  # each PNG, in base64
         with (directory / "requests.jsonl").open("ab", buffering=0) as log:
             log.write(json.dumps(entry).encode() + b"\n")
         if "APPROVAL REQUEST END" in text and self.is_review_down():

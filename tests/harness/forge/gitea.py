@@ -77,6 +77,14 @@ class Gitea:
         with self._http.open(request, timeout=60) as response:
             return json.loads(response.read() or "null")
 
+    def post(self, path, data, content_type, user=OWNER):
+        """Post bytes to the API, and return the response's bytes."""
+        login = base64.b64encode(f"{user}:{PASSWORD}".encode()).decode()
+        headers = {"Authorization": f"Basic {login}", "Content-Type": content_type}
+        request = urllib.request.Request(f"{self.url}/api/v1{path}", data, headers)  # noqa: S310
+        with self._http.open(request, timeout=60) as response:
+            return response.read()
+
     def is_ready(self):
         with contextlib.suppress(OSError):
             return self.call("GET", "/version")

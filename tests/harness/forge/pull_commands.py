@@ -56,6 +56,7 @@ class Agent:
             "home": str(folder / "home"),
             "chat_mark": str(folder / "serves-chat"),
             "sightings": str(folder / "sightings"),
+            "uploads": str(folder / "conversation.uploads"),
             "secrets": [SECRET],
         }
         self.clone = folder / "clone"

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from corral.core import codec
-from corral.runner.acp import uploads
 from corral.runner.acp.session import unfinished_tasks
 from corral.runner.acp.work import interruptions
 from corral.runner.follow import tracker
@@ -19,7 +18,7 @@ from corral.runner.follow.records import parse_record
 from corral.runner.handoff import switches
 from corral.runner.projects.lineage import Holding
 from corral.runner.projects.merges import watch
-from corral.runner.storage import records
+from corral.runner.storage import records, uploads
 from corral.runner.storage.directories import Channel
 from corral.runner.storage.records import Record
 

@@ -78,7 +78,8 @@ def open_pull(
 def show(number: str | None, page: int) -> None:
     """Show its state, checks and comments.
 
-    Includes the end of a failed check's log, where the forge offers that.
+    Includes the end of a failed check's log, where the forge offers that. Downloads uploads, such
+    as screenshots, and lists their paths.
 
     \b
     Example:
@@ -138,7 +139,7 @@ def issue() -> None:
 def show_issue(number: str, page: int) -> None:
     """Show an issue and its comments.
 
-    NUMBER can also be its link.
+    Downloads uploads, such as screenshots, and lists their paths. NUMBER can also be its link.
 
     \b
     Example:

@@ -21,11 +21,11 @@ from corral.runner.acp.session.plan_modes import PlanModes, changes_mode
 from corral.runner.acp.session.selectors import MODE
 from corral.runner.acp.session.settings import SessionSettings
 from corral.runner.acp.tools.tool_calls import list_read_files
-from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work.work_log import WorkLog
 from corral.runner.replies.choices import Choice
 from corral.runner.replies.markdown import close_fence
 from corral.runner.replies.redaction import Secrets
+from corral.runner.storage.uploads import Uploads
 from corral.runner.vendors.default import CommandFacts
 
 

@@ -13,14 +13,19 @@ from pathlib import Path
 
 from corral.core import codec, logs
 from corral.core.clock import wall_ms
-from corral.runner.acp import uploads
 from corral.runner.acp.tools.schedule_tool import ScheduleTool
 from corral.runner.acp.work import interruptions
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
 from corral.runner.protocol.plan import session_uuid
-from corral.runner.storage import records
-from corral.runner.storage.directories import DRAFT, RETENTION_S, Channel, write_durably
+from corral.runner.storage import records, uploads
+from corral.runner.storage.directories import (
+    DRAFT,
+    RETENTION_S,
+    UPLOAD_DRAFT,
+    Channel,
+    write_durably,
+)
 from corral.runner.supervision.launcher import HomeLookup
 
 SWEEP_INTERVAL_S = 3600.0
@@ -128,7 +133,7 @@ class Retention:
 
     def _drop_if_done(self, entry: _Entry, channel: Channel) -> None:
         """Unlist a conversation that has nothing left to expire. A one-off loses its records."""
-        channel.remove_records(DRAFT)
+        channel.remove_records(DRAFT, UPLOAD_DRAFT)
         if channel.read_record(uploads.RECORD) or channel.has_record(records.INTERRUPTED):
             return
         if entry.one_off:

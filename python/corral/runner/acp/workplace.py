@@ -14,7 +14,6 @@ from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.questions import unanswered
 from corral.runner.acp.tools import mcp
-from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work import pending_notes
 from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress, NetworkPlan
@@ -43,6 +42,7 @@ from corral.runner.storage import records
 from corral.runner.storage.directories import (
     Channel,
 )
+from corral.runner.storage.uploads import Uploads
 from corral.runner.vendors.default import HOST_TOOL
 from corral.runner.vendors.registry import VENDORS
 

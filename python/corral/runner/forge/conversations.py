@@ -85,6 +85,7 @@ def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> 
     route["home"] = str(_locate_home(agent, channel))
     route["chat_mark"] = str(channel.locate_record(records.SERVES_CHAT))
     route["sightings"] = str(channel.locate_record(records.FORGE_SIGHTINGS))
+    route["uploads"] = str(channel.locate_record(records.UPLOADS))
     if project := channel.read_record(records.PROJECT).get("name"):
         checks = pull_checks.locate_checks(channel.directory.parent, channel.scope)
         route["checks"] = str(pull_checks.locate_folder(checks, project))

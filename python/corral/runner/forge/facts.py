@@ -57,6 +57,15 @@ class Issue(NamedTuple):
         return any(is_same_label(name, label) for label in self.labels)
 
 
+class Renderer(StrEnum):
+    """The program that turns a forge's Markdown into its pages. They differ in what they hide."""
+
+    GITHUB = "github"
+    GITLAB = "gitlab"
+    GITEA = "gitea"
+    FORGEJO = "forgejo"  # also Gitea before 1.25, or of an unknown version
+
+
 class Identity(NamedTuple):
     """The name and address that a forge recognises as an account's in commits."""
 
@@ -164,6 +173,18 @@ class Comment(NamedTuple):
     def addresses_corral(self) -> bool:
         """Whether it is no review, and begins with the word `/corral`."""
         return not self.verdict and begins_with_address(self.text)
+
+
+class Upload(NamedTuple):
+    """A file that somebody has uploaded to the forge, for a description or a comment."""
+
+    key: str  # identifies it, and is part of every link to it
+    name: str = ""  # empty if only its download says
+    link: str = ""  # as the text has it; empty if the file is only attached
+    url: str = ""  # for its download
+    needs_token: bool = False  # then `url` is one that Corral has built for the forge's own host
+    time: str = ""  # of its upload, if it is attached; as that of a `Comment`
+    refusal: str = ""  # why it is not downloaded
 
 
 def begins_with_address(text: str) -> bool:

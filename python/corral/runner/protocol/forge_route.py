@@ -34,6 +34,7 @@ class ForgeRoute(TypedDict):
     home: NotRequired[str]  # with a `branch`: the folder of `forge.records.home_branches`
     chat_mark: NotRequired[str]  # likewise: a file that exists once it has served a person's chat
     sightings: NotRequired[str]  # likewise: the file of `forge.records.sightings`
+    uploads: NotRequired[str]  # likewise: the record of `storage.uploads`
     search_path: NotRequired[str]  # likewise: a PATH with git that no agent can change
     checks: NotRequired[str]  # the folder of `forge.records.pull_checks`, which may not exist
     follow_up: NotRequired[FollowUp]  # see `forge.pushing.follow_ups`

@@ -22,6 +22,7 @@ from corral.runner.voice.audio import is_audio
 NAME_MAX_BYTES = 200
 RETENTION_S = 7 * 86_400  # of uploads, lists of tool calls, and a one-off conversation's records
 DRAFT = "new"  # the suffix of a file that is being written
+UPLOAD_DRAFT = "upload-draft"  # the same for uploads, which a sandbox's proxy writes too
 _SUFFIXES = {"data": ".json", "url": ".url"}
 
 
@@ -68,10 +69,10 @@ class RecordSet:
                 raise DamagedRecordError(self.locate_record(record)) from None
 
     def write_record[Content](
-        self, record: Record[Content], content: Content, *, flush: bool
+        self, record: Record[Content], content: Content, *, flush: bool, draft: str = DRAFT
     ) -> None:
         stored = codec.to_json({record.key: content} if record.key else content)
-        _replace(self.locate_record(record), json.dumps(stored).encode(), flush=flush)
+        _replace(self.locate_record(record), json.dumps(stored).encode(), flush=flush, draft=draft)
 
     def _parse_record[Content](self, record: Record[Content]) -> Content:
         stored = codec.parse(self.locate_record(record).read_bytes())
@@ -135,8 +136,8 @@ class Channel(RecordSet):
         self.remove_records(*records.OF_SESSION, *records.OF_CONVERSATION)
 
     def write_draft(self, data: bytes) -> Path:
-        """Write and flush a file that the caller moves into place at once."""
-        draft = self._session_file.with_suffix(f".{DRAFT}")
+        """Write and flush an upload that the caller moves into place at once."""
+        draft = self.locate_record(UPLOAD_DRAFT)
         draft.write_bytes(data)
         _flush(draft)
         return draft
@@ -254,8 +255,8 @@ def make_private(directory: Path) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
 
 
-def _replace(path: Path, data: bytes, *, flush: bool) -> None:
-    temporary = path.with_suffix(f".{DRAFT}")
+def _replace(path: Path, data: bytes, *, flush: bool, draft: str = DRAFT) -> None:
+    temporary = path.with_suffix(f".{draft}")
     temporary.write_bytes(data)
     if flush:
         _flush(temporary)

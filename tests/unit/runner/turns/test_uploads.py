@@ -8,8 +8,9 @@ import pytest
 from corral.core.wire.attachments import Attachment, encode
 from corral.core.wire.chats import Chat
 from corral.local.servers.wait import until_true
-from corral.runner.acp import retention, uploads
+from corral.runner.acp import retention
 from corral.runner.protocol.names import session_id
+from corral.runner.storage import uploads
 from corral.runner.storage.directories import Channel
 from tests import suites
 from tests.unit.runner.runner_host import AGENT, WAIT_S

@@ -8,4 +8,6 @@ failures. It reads `rate_limits` from the headers, and polling gives it a `respo
              `github_checks` for workflow runs and `github_rules` for required checks
     gitlab   with `gitlab_checks` for pipelines, and `gitlab_notes` for comments and reviews
     gitea    also Forgejo; with `gitea_conflicts` and `gitea_rules`, and it shares `github_formats`
+
+`upload_finders` finds the files that people have uploaded to each, and `downloads` fetches them.
 """

@@ -23,6 +23,7 @@ from corral.runner.forge.facts import (
     Issue,
     Labelling,
     Pull,
+    Renderer,
 )
 from corral.runner.forge.routes import ForgeRoute
 
@@ -177,6 +178,10 @@ class Forge(ABC):
         await self.read_repository()  # a token without any access has another fault
         owner = self.route["repository"].partition("/")[0]
         return await self.may_write(owner) is not None
+
+    async def find_renderer(self) -> Renderer:
+        """Return what renders the Markdown on the forge's pages. Never raises."""
+        return Renderer(self.route["kind"])
 
     async def add_review_times(self, pull: Pull, comments: Sequence[Comment]) -> Sequence[Comment]:
         """Return the comments with `updated` set, where that needs requests of its own."""

@@ -173,6 +173,15 @@ class Client:
             hint = f"if a proxy or firewall limits the runner's hosts, allow {host}"
             raise ForgeError(message, hint=hint) from None
 
+    async def read_as(self, path: str, media_type: str) -> Any:
+        """GET the JSON at a path in this media type, without the cache."""
+        async with self._request("GET", self._build_url(path, {}), accept=media_type) as response:
+            return await self._read_json(response)
+
+    def open_file(self, url: str) -> contextlib.AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        """GET a URL of the forge with the token. The caller handles errors and redirects."""
+        return self._request("GET", url)
+
     def _build_url(self, path: str, query: Mapping[str, object]) -> str:
         if not path.startswith(("http://", "https://")):
             path = self._root + path
@@ -201,13 +210,15 @@ class Client:
 
     @contextlib.asynccontextmanager
     async def _request(
-        self, method: str, url: str, body: object = None, etag: str = ""
+        self, method: str, url: str, body: object = None, etag: str = "", accept: str = ""
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send a request with the token, and yield the response. Redirects are not followed."""
         if self.wait_s:
             raise self._outage or build_limit_error(self.wait_s)
         self.requests += 1
         headers = {"Authorization": f"Bearer {self._route['token']}", "User-Agent": "Corral"}
+        if accept:
+            headers["Accept"] = accept
         if etag:
             headers["If-None-Match"] = etag
         try:

@@ -32,18 +32,20 @@ from corral.runner.forge.facts import (
     Issue,
     Labelling,
     Pull,
+    Renderer,
     ReviewVerdict,
 )
 from corral.runner.forge.routes import ForgeRoute
 
 JOB_SEARCH_MAX: Final = 20
 READERS_ASSIGNABLE_SINCE: Final = 29  # Gitea's major version
+SCRIPTS_SHOWN_SINCE: Final = (1, 25)
 _WRITING: Final = ("write", "admin", "owner")
 _VERDICTS: Final = {
     "APPROVED": ReviewVerdict.APPROVED,
     "REQUEST_CHANGES": ReviewVerdict.CHANGES_REQUESTED,
 }
-_GITEA_VERSION: Final = re.compile(r"v?([1-9]\d{0,3})\.\d+\.\d")
+_GITEA_VERSION: Final = re.compile(r"v?([1-9]\d{0,3})\.(\d{1,4})\.(\d{1,4})")
 _FORGEJO_VERSION: Final = re.compile(r"[+~-]gitea-1\.\d")
 _JOB_PAGE: Final = re.compile(r"(/actions/runs/\d+)/jobs/(\d+)$")
 _TRIGGER_SUFFIX: Final = re.compile(r" \(\w+\)$")
@@ -135,13 +137,27 @@ class Gitea(Forge):
         That holds for Forgejo, whose version ends like `+gitea-1.22.0`. Gitea 29 adds read-only
         collaborators, and hides some teams.
         """
+        release = await self.read_release()
+        if _FORGEJO_VERSION.search(self._version or ""):
+            return True
+        return bool(release) and release[0] < READERS_ASSIGNABLE_SINCE
+
+    async def read_release(self) -> tuple[int, ...]:
+        """Return the numbers of Gitea's version, or none for Forgejo or an unknown version."""
         if self._version is None:
             about = await self.client.read_if_allowed(f"{self.route['url']}/api/v1/version")
             self._version = str(about.get("version")) if isinstance(about, dict) else ""
-        if _FORGEJO_VERSION.search(self._version):
-            return True
         version = _GITEA_VERSION.match(self._version)
-        return version is not None and int(version[1]) < READERS_ASSIGNABLE_SINCE
+        if version is None or _FORGEJO_VERSION.search(self._version):
+            return ()
+        return tuple(map(int, version.groups()))
+
+    async def find_renderer(self) -> Renderer:
+        try:
+            release = await self.read_release()
+        except ForgeError:
+            release = ()
+        return Renderer.GITEA if release >= SCRIPTS_SHOWN_SINCE else Renderer.FORGEJO
 
     async def _list_assignees(self) -> list[Any]:
         """Return the users who can be assigned in the repository, which are requested once."""
@@ -368,7 +384,7 @@ class Gitea(Forge):
         events = {}
         if any(comment.verdict for comment in comments):
             with self._reading_part(DiscussionPart.REVIEWS):
-                for event in await self._list_events(pull.number, "review"):
+                for event in await self.list_review_events(pull.number):
                     times = (format_time(event["created_at"]), format_time(event["updated_at"]))
                     events[f"review-{event['review_id']}"] = times
         dated = []
@@ -381,6 +397,10 @@ class Gitea(Forge):
             else:
                 dated.append(comment._replace(updated=max(comment.updated, submitted)))
         return dated
+
+    async def list_review_events(self, number: int) -> list[Any]:
+        """Return the timeline's event of each review, which is also the comment with its text."""
+        return await self._list_events(number, "review")
 
     async def read_history(self, subject: Issue | Pull) -> History:
         """Return the title's last edit. A description's edit leaves no event."""

@@ -1,7 +1,7 @@
 """Build the text that `cowboy pr` and `cowboy issue` print for the agent."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from typing import Final
 
@@ -9,7 +9,7 @@ from corral.core.text import join_paragraphs, printable
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.facts import Check, CheckState, Issue, Pull
-from corral.runner.forge.reading import screening
+from corral.runner.forge.reading import screening, uploads
 from corral.runner.forge.reading.discussions import Discussion
 from corral.runner.forge.reading.quoting import WARNING, quote_label, quote_lines
 from corral.runner.forge.records.sightings import record_sighting
@@ -119,8 +119,9 @@ async def build_pull_report(
     if pull:
         selection = await screening.select_texts(forge, pull, facts.comments or ())
         unreadable += [_describe_unreadable(f"The {p}", error) for p, error in forge.unread.items()]
-        discussion = await asyncio.to_thread(Discussion, route, pull, selection, facts.writers)
+        discussion = await _build_discussion(forge, pull, selection, facts.writers)
         parts.append(discussion.format_page(page, is_complete=not unreadable))
+        parts.append(await uploads.fetch_uploads(forge, pull, discussion.list_texts(page)))
         shown = discussion.pages[page - 1].keys
         await asyncio.to_thread(record_sighting, route["sightings"], pull.number, shown)
     return join_paragraphs(*parts, *unreadable)
@@ -138,10 +139,21 @@ async def build_issue_report(forge: Forge, issue: Issue, page: int) -> str:
     authors = [issue.author, *(comment.author for comment in comments)]
     writers = await fact_readers.read_writers(forge, authors)
     selection = await screening.select_texts(forge, issue, comments)
-    discussion = await asyncio.to_thread(Discussion, forge.route, issue, selection, writers)
+    discussion = await _build_discussion(forge, issue, selection, writers)
     title = printable(f"Issue {issue.number} is {issue.state}: {issue.url}")
     text = discussion.format_page(page, is_complete=not unreadable)
-    return join_paragraphs(title, WARNING, text, unreadable)
+    files = await uploads.fetch_uploads(forge, issue, discussion.list_texts(page))
+    return join_paragraphs(title, WARNING, text, files, unreadable)
+
+
+async def _build_discussion(
+    forge: Forge,
+    subject: Issue | Pull,
+    selection: screening.Selection,
+    writers: Mapping[str, bool | None],
+) -> Discussion:
+    renderer = await forge.find_renderer()
+    return await asyncio.to_thread(Discussion, forge.route, subject, selection, writers, renderer)
 
 
 async def _report_status(forge: Forge, facts: Facts) -> list[str]:

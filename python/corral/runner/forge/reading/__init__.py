@@ -1,7 +1,8 @@
 """Show an agent what other people have written in an issue or pull request.
 
 screening      decides whose text a conversation may read
-visible_text   removes what the forge's page hides, with `markdown_blocks`
+visible_text   removes what the forge's page hides, with `markdown_blocks` and `html_filter`
 quoting        marks the rest as other people's text, and divides it into pages
 discussions    formats a description and its comments
+uploads        downloads their files for the agent, and lists them
 """

@@ -1,11 +1,11 @@
 """Format the description and comments for `cowboy pr show` and `cowboy issue show`. No I/O."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from corral.core.errors import UsageError
 from corral.core.text import storable
-from corral.runner.forge.facts import Comment, Issue, Pull
+from corral.runner.forge.facts import Comment, Issue, Pull, Renderer
 from corral.runner.forge.reading.quoting import (
     Page,
     Passage,
@@ -26,6 +26,14 @@ _RIGHTS: Final = {
 }
 
 
+class ShownText(NamedTuple):
+    """A description or comment that the conversation may read."""
+
+    comment: Comment | None  # None for the description
+    source: str  # its Markdown
+    visible: str  # the same, without what the web page hides
+
+
 class Discussion:
     """The description and comments of an issue or pull request, quoted and divided into pages.
 
@@ -39,13 +47,22 @@ class Discussion:
         subject: Issue | Pull,
         selection: Selection,
         writers: Mapping[str, bool | None],
+        renderer: Renderer,
     ) -> None:
+        self._renderer = renderer
+        self._texts: dict[str, ShownText] = {}  # by their passages' keys
         self._route = route
         self._subject = subject
         self._writers = writers
         self._selection = selection
         self._comments = sorted(selection.comments, key=lambda comment: comment.time)
-        self.pages: list[Page] = divide_pages(self._list_passages())
+        self._passages = self._list_passages()
+        self.pages: list[Page] = divide_pages(self._passages)
+
+    def list_texts(self, number: int) -> list[ShownText]:
+        """Return the texts that start on a page, counted from 1."""
+        keys = [self._passages[index].key for index in self.pages[number - 1].starts]
+        return [self._texts[key] for key in keys if key in self._texts]
 
     def format_page(self, number: int, *, is_complete: bool = True) -> str:
         """Return the text of one page, counted from 1, with the command that prints the next.
@@ -95,7 +112,7 @@ class Discussion:
         return Passage(
             heading=f"The title and description, by somebody {rights}:",
             label=quote_label(self._route, f"@{subject.author}: {subject.title}"),
-            lines=self._quote_text(subject.body),
+            lines=self._quote_text(subject.body, None),
         )
 
     def _quote_comment(self, comment: Comment) -> Passage:
@@ -110,13 +127,15 @@ class Discussion:
         return Passage(
             heading=f"{heading}:",
             label=quote_label(self._route, f"@{comment.author} {comment.time} {comment.place}"),
-            lines=self._quote_text(comment.text),
+            lines=self._quote_text(comment.text, comment),
             key=comment.id,
         )
 
-    def _quote_text(self, markdown: str) -> list[str]:
+    def _quote_text(self, markdown: str, comment: Comment | None) -> list[str]:
         """Return the text as quoted lines, without the parts that the web page hides."""
-        lines = quote_lines(self._route, remove_hidden(storable(markdown[:TEXT_MAX_CHARS])))
+        visible = remove_hidden(storable(markdown[:TEXT_MAX_CHARS]), self._renderer)
+        self._texts[comment.id if comment else ""] = ShownText(comment, markdown, visible)
+        lines = quote_lines(self._route, visible)
         if len(markdown) > TEXT_MAX_CHARS:
             lines.append(f"What follows its first {TEXT_MAX_CHARS} characters is left out.")
         return lines

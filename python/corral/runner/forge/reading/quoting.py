@@ -27,10 +27,11 @@ class Passage(NamedTuple):
 
 
 class Page(NamedTuple):
-    """One page of a command's output, and the keys of the passages that end on it."""
+    """One page of a command's output, and the passages on it."""
 
     lines: list[str]
-    keys: list[str]
+    keys: list[str]  # of those that end on it
+    starts: list[int]  # the indexes of those that start on it
 
 
 def redact(route: ForgeRoute, text: str) -> str:
@@ -62,16 +63,18 @@ def divide_pages(passages: Iterable[Passage]) -> list[Page]:
 
     A passage that continues on the next page repeats its heading and label there.
     """
-    pages = [Page([], [])]
+    pages = [Page([], [], [])]
     size = 0
-    for passage in passages:
+    for index, passage in enumerate(passages):
         head = [passage.heading, passage.label]
         lines = ["\n".join(filter(None, [*head, *passage.lines[:1]])), *passage.lines[1:]]
         for number, line in enumerate(lines):
             if size + len(line) > PAGE_MAX_CHARS:
                 continued = [f"Continued: {passage.heading}", passage.label] if number else []
-                pages.append(Page(continued, []))
+                pages.append(Page(continued, [], []))
                 size = sum(map(len, continued))
+            if not number:
+                pages[-1].starts.append(index)
             pages[-1].lines.append(line)
             size += len(line) + 1
         if passage.key:

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
-from corral.runner.forge.facts import Comment, Edit, Issue, Pull
+from corral.runner.forge.facts import Comment, Edit, Issue, Pull, Upload
 from corral.runner.forge.records.hand_overs import HandOver, digest_issue, read_hand_over
 from corral.runner.forge.routes import ForgeRoute, find_stem, is_followed_up, is_unattended
 from corral.runner.forge.statuses import fact_readers
@@ -69,6 +69,23 @@ async def select_texts(
     return Selection(shown, hidden_count, reason, description_reason)
 
 
+async def admits_attachment(
+    forge: Forge, subject: Issue | Pull, comment: Comment | None, upload: Upload
+) -> bool:
+    """Whether a file may be read that is attached to a readable comment, or else the description.
+
+    Attaching one need not change the text, so it counts as an edit by the text's author.
+    """
+    if not is_screened(forge.route):
+        return True
+    screen = _Screen(forge, await asyncio.to_thread(read_hand_over, forge.route))
+    edits = [Edit(upload.time)]
+    if comment is None:
+        return await screen.admits(subject.author, edits, is_by_bot=subject.is_by_bot)
+    edits.append(Edit(comment.updated))
+    return await screen.admits(comment.author, edits, is_by_bot=comment.is_bot)
+
+
 async def hides_checks(forge: Forge, pull: Pull | None) -> bool:
     """Whether the checks are hidden, because a non-writer can change their names and logs.
 
@@ -107,7 +124,7 @@ class _Screen:
         edits.append(Edit(history.created or subject.updated))
         # In an outage, a writer must not be called a stranger.
         await fact_readers.read_writers(self._forge, [subject.author], is_strict=True)
-        return await self._admits(subject.author, edits, is_by_bot=is_by_bot)
+        return await self.admits(subject.author, edits, is_by_bot=is_by_bot)
 
     async def prepare_reviews(self, pull: Pull, comments: Sequence[Comment]) -> Sequence[Comment]:
         """Return a pull request's comments with their times, and without a stranger's new paths."""
@@ -121,14 +138,14 @@ class _Screen:
             edits.append(Edit(comment.updated))
         if comment.edit:
             edits.append(comment.edit)
-        return await self._admits(comment.author, edits, is_by_bot=comment.is_bot)
+        return await self.admits(comment.author, edits, is_by_bot=comment.is_bot)
 
     def _hide_late_path(self, comment: Comment) -> Comment:
         if comment.place and self._hand_over.precedes(comment.time):
             return comment._replace(place="(a file)")
         return comment
 
-    async def _admits(self, author: str, edits: Sequence[Edit], *, is_by_bot: bool) -> bool:
+    async def admits(self, author: str, edits: Sequence[Edit], *, is_by_bot: bool) -> bool:
         """Whether a text may be read. `edits` include its creation."""
         late = [edit for edit in edits if self._hand_over.precedes(edit.time)]
         if not late and not is_unattended(self._route):

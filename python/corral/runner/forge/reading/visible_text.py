@@ -8,6 +8,8 @@ from bisect import bisect_left
 from collections import defaultdict
 from typing import Final, NamedTuple
 
+from corral.runner.forge.facts import Renderer
+from corral.runner.forge.reading.html_filter import DIALECTS, OMISSION, HtmlFilter
 from corral.runner.forge.reading.markdown_blocks import ATTRIBUTES, split_blocks
 
 # One joiner or variation selector after a visible character shapes emoji and some scripts.
@@ -18,32 +20,30 @@ _INVISIBLE: Final = re.compile(
 )
 _SHAPING_RUN: Final = re.compile(f"[{_SHAPING}]+")
 
-_HIDDEN_ELEMENTS: Final = "script|style|template|iframe|noscript|noembed|noframes|object|title"
-_HIDING: Final = (
-    rf"(?P<hiding><!(?=--)|<\?|<!\[CDATA\[|<!(?=[a-z])|<(?P<element>{_HIDDEN_ELEMENTS})(?=[\s>]))"
-)
+_OMISSIONS: Final = re.compile(f"(?:{re.escape(OMISSION)}){{2,}}")
+UNCLOSED: Final = "[the page hides all that follows, because this HTML is not closed]"
+
 _MARKUP: Final = re.compile(r"[<\[]")
-_TAG_NAME: Final = r"(?P<tag></?[a-z][a-z0-9-]*+)"
-_TEXT_TOKEN: Final = re.compile(
-    rf"\\[^\w\s]|(?P<ticks>`+)|(?P<opening>!?\[)|(?P<closing>\])|{_HIDING}|{_TAG_NAME}{ATTRIBUTES}>",
+_TOKEN: Final = re.compile(
+    r"\\[^\w\s]|(?P<ticks>`+)|(?P<opening>!?\[)|(?P<closing>\])"
+    r"|(?P<comment><!(?=--)|<\?|<!\[CDATA\[|<!(?=[a-z]))"
+    rf"|(?P<tag></?[a-z][a-z0-9-]*+{ATTRIBUTES}>)",
     re.IGNORECASE,
 )
-_HTML_TOKEN: Final = re.compile(
-    rf"""{_HIDING}|{_TAG_NAME}(?:=\s*+"[^"]*+"|=\s*+'[^']*+'|[^>])*+>?""", re.IGNORECASE
-)
-_TARGET_ATTRIBUTE: Final = re.compile(r"""\s(?:href|src)=(?:"[^"\s]*"|'[^'\s]*'|[^\s"'>]+)""")
-_ENDS: Final = {"<?": r"\?>", "<![cdata[": r"\]\]>", "<!": ">"}
+_ENDS: Final = {"<?": "?>", "<![cdata[": "]]>", "<!": ">"}
 
 _TITLE: Final = r"""(?:"(?:\\.|[^"\\])*+"|'(?:\\.|[^'\\])*+'|\((?:\\.|[^()\\])*+\))"""
 _LABEL: Final = r"\[(?P<label>(?:\\.|[^\[\]\\]){1,999}+)\]"
 _PLAIN: Final = r"\\\S|[^\s()]"
 _TARGET: Final = rf"<[^<>\n]*+>|(?:{_PLAIN}|\((?:{_PLAIN}|\((?:{_PLAIN})*+\))*+\))*+"
-_LINK_END: Final = re.compile(rf"\(\s*+(?P<target>{_TARGET})(?:\s++{_TITLE})?\s*+\)", re.DOTALL)
+_LINK_END: Final = re.compile(
+    rf"\(\s*+(?P<target>{_TARGET})(?P<title>\s++{_TITLE})?\s*+\)", re.DOTALL
+)
 _REFERENCE: Final = re.compile(_LABEL, re.DOTALL)
 _MARKERS: Final = r"(?:[ \t>]|[-+*][ \t]|\d{1,9}[.)][ \t])*+"
 _DEFINITION: Final = re.compile(
     rf"(?P<kept>{_MARKERS}{_LABEL}:[\s>]*+(?:<[^<>\n]*+>|\S++))"
-    rf"(?:\s[\s>]*+{_TITLE})?[ \t]*+(?:\r\n?|\n|\Z)",
+    rf"(?P<title>\s[\s>]*+{_TITLE})?[ \t]*+(?:\r\n?|\n|\Z)",
     re.DOTALL,
 )
 _FOOTNOTE: Final = re.compile(rf"{_MARKERS}\[(\^[^\[\]\s]++)\]:")
@@ -61,39 +61,70 @@ class _Part(NamedTuple):
     label: str = ""
 
 
-def remove_hidden(markdown: str) -> str:
-    """Return the Markdown without what its rendered page hides, such as HTML comments.
+class _Bracket(NamedTuple):
+    """An open `[` or `![`, which may turn out to start a link or an image."""
 
-    Invisible characters, links' titles and images' alternative texts go too. All code and the
-    targets of links stay.
+    piece: int  # its index in the shown pieces
+    start: int  # in the text
+    is_in_image: bool  # it or one around it is a `![`
+
+
+def remove_hidden(markdown: str, renderer: Renderer) -> str:
+    """Return the Markdown with a mark in the place of whatever its rendered page hides.
+
+    That is HTML comments and some elements, invisible characters, links' titles and images'
+    alternative texts. All code and the targets of links stay.
     """
     parts = _split_parts(markdown)
     labels = {part.label for part in parts if part.label}
+    html = HtmlFilter(DIALECTS[renderer], markdown)
     shown = []
     used: set[str] = set()
     for part in parts:
-        if part.kind not in ("text", "html") or not _MARKUP.search(part.text):
-            shown.append(part)
-            continue
-        scanner = _Scanner(part.text, labels, is_html=part.kind == "html")
-        shown.append(part._replace(text=scanner.scan()))
-        used |= scanner.used - {part.label}
-        if scanner.hides_rest:
-            break
+        text = part.text
+        if part.kind == "html":
+            text = html.filter_html(text)
+        elif part.kind == "text" and _MARKUP.search(text) and not (part.label and html.is_hiding):
+            # A footnote is rendered elsewhere, if at all, so its HTML ends nothing here.
+            own = HtmlFilter(DIALECTS[renderer], text) if part.label else html
+            scanner = _Scanner(text, labels, own)
+            text = scanner.scan()
+            used |= scanner.used - {part.label}
+        elif part.kind != "definition":
+            text = html.filter_text(text)
+        shown.append(part._replace(text=text))
+    text = _join_parts(shown, used)
+    if html.is_hiding:
+        text = text.removesuffix(OMISSION) + UNCLOSED
+    text = _SHAPING_RUN.sub(_trim_shaping, _INVISIBLE.sub(OMISSION, text))
+    return _OMISSIONS.sub(OMISSION, text)
+
+
+def _join_parts(parts: list[_Part], used: set[str]) -> str:
+    """Join the parts, with a mark for each definition or footnote whose label is not `used`."""
     texts = []
-    for part in shown:
-        if not part.label or part.label in used:
+    unseen = set(used)
+    for part in parts:
+        if not part.label or part.label in unseen:
             texts.append(part.text)
-            used.discard(part.label)  # only a label's first definition counts
-    return _SHAPING_RUN.sub(_trim_shaping, _INVISIBLE.sub("", "".join(texts)))
+            unseen.discard(part.label)  # only a label's first definition counts
+        elif part.text:
+            texts.append(f"{OMISSION}\n")
+    return "".join(texts)
 
 
 def _trim_shaping(run: re.Match[str]) -> str:
     """Cut a run of Unicode joiners and variation selectors to what has a visible effect."""
     before = run.string[run.start() - 1 : run.start()]
     if before.isascii() and not run.string.startswith("\u20e3", run.end()):  # a keycap
-        return ""
-    return "\ufe0f\u200d" if run[0].startswith("\ufe0f\u200d") else run[0][0]
+        return OMISSION
+    kept = "\ufe0f\u200d" if run[0].startswith("\ufe0f\u200d") else run[0][0]
+    return kept + _mark(run[0].removeprefix(kept))
+
+
+def _mark(omitted: str | None, separator: str = "") -> str:
+    """Return the mark for an omitted text, or nothing if that is blank."""
+    return separator + OMISSION if omitted and omitted.strip() else ""
 
 
 def _split_parts(markdown: str) -> list[_Part]:
@@ -102,7 +133,8 @@ def _split_parts(markdown: str) -> list[_Part]:
     for block in split_blocks(markdown):
         text = "".join(block.lines)
         if block.kind == "fence" and (info := _FENCE_INFO.match(text)):
-            parts.append(_Part("code", info[0] + text[len(text.rstrip("\r\n")) :]))
+            line_end = text[len(text.rstrip("\r\n")) :]
+            parts.append(_Part("code", info[0] + _mark(text[info.end() :], " ") + line_end))
         elif block.kind == "text" and "]:" in text:
             parts += _split_definitions(text)
         else:
@@ -118,7 +150,8 @@ def _split_definitions(text: str) -> list[_Part]:
     parts = []
     start = 0
     while not _FOOTNOTE.match(text, start) and (found := _DEFINITION.match(text, start)):
-        parts.append(_Part("definition", found["kept"] + "\n", _fold_label(found["label"])))
+        kept = found["kept"] + _mark(found["title"], " ")
+        parts.append(_Part("definition", f"{kept}\n", _fold_label(found["label"])))
         start = found.end()
     label = ""
     lines: list[str] = []
@@ -137,47 +170,53 @@ def _fold_label(label: str) -> str:
 
 
 class _Scanner:
-    """Removes the hidden markup from one paragraph or HTML block, in a single pass.
+    """Removes the hidden markup from one paragraph, in a single pass.
 
-    After `scan`, `used` has those of `labels` that the text refers to, and `hides_rest` says
-    whether unclosed HTML hides the rest of the document.
+    After `scan`, `used` has those of `labels` that the visible text refers to.
     """
 
-    def __init__(self, text: str, labels: set[str], *, is_html: bool) -> None:
+    def __init__(self, text: str, labels: set[str], html: HtmlFilter) -> None:
         self.used: set[str] = set()
-        self.hides_rest = False
         self._text = text
         self._labels = labels
-        self._is_html = is_html
+        self._html = html
         self._position = 0
         self._shown: list[str] = []
-        self._brackets: list[tuple[int, int]] = []  # each one's place in `_shown` and `_text`
+        self._brackets: list[_Bracket] = []
         self._missing_ends: set[str] = set()
         self._ticks: dict[int, list[int]] = defaultdict(list)
 
     def scan(self) -> str:
         """Return the visible part of the text."""
-        pattern = _HTML_TOKEN if self._is_html else _TEXT_TOKEN
-        while token := pattern.search(self._text, self._position):
-            self._shown.append(self._text[self._position : token.start()])
+        while token := _TOKEN.search(self._text, self._position):
+            self._shown.append(self._html.filter_text(self._text[self._position : token.start()]))
             self._position = token.end()
-            shown = self._read_token(token)
+            if token.lastgroup == "tag" or (token.lastgroup == "comment" and self._skip(token)):
+                shown = self._filter_html(self._text[token.start() : self._position])
+            else:
+                shown = self._html.filter_text(self._read_markdown(token))
             self._shown.append(shown)
-        return "".join(self._shown) + self._text[self._position :]
+        return "".join(self._shown) + self._html.filter_text(self._text[self._position :])
 
-    def _read_token(self, token: re.Match[str]) -> str:
-        """Consume the markup that starts with this token, and return what is shown of it."""
+    @property
+    def _is_in_image(self) -> bool:
+        return bool(self._brackets) and self._brackets[-1].is_in_image
+
+    def _filter_html(self, html: str) -> str:
+        if self._html.is_hiding and self._is_in_image:  # a tag there is no tag on the page
+            return ""
+        return self._html.filter_html(html)
+
+    def _read_markdown(self, token: re.Match[str]) -> str:
+        """Consume the Markdown that starts with this token, and return what is shown of it."""
         match token.lastgroup:
             case "ticks":
                 return self._read_code(token)
             case "opening":
-                self._brackets.append((len(self._shown), token.end() - 1))
+                is_in_image = token[0] == "![" or self._is_in_image
+                self._brackets.append(_Bracket(len(self._shown), token.end() - 1, is_in_image))
             case "closing" if self._brackets:
                 return self._read_link_end()
-            case "hiding":
-                return self._skip_hidden(token)
-            case "tag":
-                return token["tag"] + "".join(_TARGET_ATTRIBUTE.findall(token[0])[:1]) + ">"
         return token[0]
 
     def _read_code(self, token: re.Match[str]) -> str:
@@ -196,19 +235,23 @@ class _Scanner:
 
         An image's alternative text is dropped too.
         """
-        index, start = self._brackets.pop()
+        index, start, _ = self._brackets.pop()
         if inline := _LINK_END.match(self._text, self._position):
             self._position = inline.end()
-            end = f"]({inline['target']})"
+            end = f"]({inline['target']}{_mark(inline['title'], ' ')})"
         elif label := self._find_label(self._position):
-            self.used.add(label)
+            self._use_label(label)
             end = "]"
         else:
-            self.used.add(self._find_label(start))
+            self._use_label(self._find_label(start))
             return "]"
         if self._shown[index] == "![":
-            del self._shown[index + 1 :]
+            self._shown[index + 1 :] = [_mark("".join(self._shown[index + 1 :]))]
         return end
+
+    def _use_label(self, label: str) -> None:
+        if not self._html.is_hiding:
+            self.used.add(label)
 
     def _find_label(self, start: int) -> str:
         """Return the defined label in the brackets that start here, or nothing."""
@@ -216,25 +259,13 @@ class _Scanner:
         label = _fold_label(reference["label"]) if reference else ""
         return label if label in self._labels else ""
 
-    def _skip_hidden(self, token: re.Match[str]) -> str:
-        """Consume an HTML comment or hidden element, and return what is shown in its place.
-
-        If it is never closed, it is plain text in a paragraph, but in an HTML block it hides all
-        that follows.
-        """
-        if token["element"]:
-            end = rf"(?i)</{token['element'].lower()}\s*+>"
-        elif self._text.startswith("<!--", token.start()):
-            end = "-->"
-        else:
-            end = _ENDS.get(token[0].lower(), ">")
-        if end not in self._missing_ends:
-            if found := re.compile(end).search(self._text, token.end()):
-                self._position = found.end()
-                return ""
+    def _skip(self, token: re.Match[str]) -> bool:
+        """Consume an HTML comment or the like, and return True. If it is not closed, it is text."""
+        is_comment = self._text.startswith("<!--", token.start())
+        end = "-->" if is_comment else _ENDS[token[0].lower()]
+        found = -1 if end in self._missing_ends else self._text.find(end, token.end())
+        if found < 0:
             self._missing_ends.add(end)
-        if not self._is_html:
-            return token[0]
-        self._position = len(self._text)
-        self.hides_rest = True
-        return ""
+            return False
+        self._position = found + len(end)
+        return True

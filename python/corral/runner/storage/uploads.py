@@ -2,9 +2,12 @@
 
 The agent can write in their folder, so a record outside it has each upload's digest. An upload is
 recorded first and then moved in whole: a kill leaves no file that would pass for the agent's.
+
+The runner stores a chat's files, and the sandbox's proxy those of a forge. They share a lock.
 """
 
 import contextlib
+import fcntl
 import hashlib
 import os
 import secrets
@@ -18,7 +21,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.wire.attachments import Attachment
 from corral.runner import crashpoints
 from corral.runner.storage import records
-from corral.runner.storage.directories import RETENTION_S, Channel, propose_names
+from corral.runner.storage.directories import RETENTION_S, UPLOAD_DRAFT, Channel, propose_names
 from corral.runner.storage.records import Record
 
 KEPT_MAX_BYTES = 100 * 1024 * 1024
@@ -56,9 +59,9 @@ class Uploads:
     def store(self, file: Attachment) -> Path:
         """Store a file under a free name, or renew an identical upload. Raises `OSError`."""
         self.create_directory()
-        known = self._read()
         upload = _Upload(wall_ms(), len(file.body), hashlib.sha256(file.body).hexdigest())
-        with _open(self.directory) as folder:
+        with self._lock(), _open(self.directory) as folder:
+            known = self._read()
 
             def is_free(name: str) -> bool:
                 return not os.path.lexists(self.directory / name)
@@ -92,6 +95,12 @@ class Uploads:
 
     def trim(self, max_bytes: int = KEPT_MAX_BYTES) -> int:
         """Delete expired uploads, and the oldest beyond the limits. Return the size of the rest."""
+        if self._channel.has_record(RECORD):
+            with contextlib.suppress(OSError), self._lock():
+                return self._trim(max_bytes)
+        return 0
+
+    def _trim(self, max_bytes: int) -> int:
         known = self._read()
         kept = dict(known)
         size = sum(upload.size for upload in known.values())
@@ -110,6 +119,13 @@ class Uploads:
     def clear(self) -> None:
         self.trim(0)
 
+    @contextlib.contextmanager
+    def _lock(self) -> Iterator[None]:
+        """Lock the folder of all records, which no sandbox can open."""
+        with _open(self._channel.directory.parent.resolve()) as folder:
+            fcntl.flock(folder, fcntl.LOCK_EX)
+            yield
+
     def _delete(self, name: str, upload: _Upload) -> None:
         with (
             contextlib.suppress(FileNotFoundError, NotADirectoryError),
@@ -126,7 +142,7 @@ class Uploads:
 
     def _write(self, known: dict[str, _Upload]) -> None:
         if known:
-            self._channel.write_record(RECORD, known, flush=True)
+            self._channel.write_record(RECORD, known, flush=True, draft=UPLOAD_DRAFT)
         else:
             self._channel.remove_records(records.UPLOADS)
 
