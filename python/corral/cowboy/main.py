@@ -333,7 +333,7 @@ def status(output: Output, agent: str | None) -> int:
 
     settings = settings_of_host()
     names = [agent] if agent else settings.agents()
-    reports = [report.collect_status(settings, name) for name in names]
+    reports = report.collect_statuses(settings, names)
     healthy = bool(reports) and all(agent_report["healthy"] for agent_report in reports)
     text = "\n\n".join(tables.agent_status(agent_report) for agent_report in reports)
     output.show(

@@ -93,7 +93,8 @@ class RunnerServer:
         if former is not None and former is not connection:
             _log.warning("connection_fenced", why="a daemon opened a new connection")
             former.abort()
-        _log.info("daemon_connected", ledger=ledger)
+        if former is not connection:  # a repeated hello is a ping
+            _log.info("daemon_connected", ledger=ledger)
         connection.send(self.welcome)
 
     def count_connection(self) -> bool:

@@ -82,6 +82,19 @@ def test_a_hung_daemon_is_reported_until_it_responds_again(reachable):
         until(lambda: console.get("messages")["messages"], WAIT_S, "the list to return")
 
 
+@pytest.mark.parametrize(("name", "text"), [("redis", "Redis"), ("runner", "the runner")])
+def test_status_reports_a_frozen_process_at_once(reachable, name, text):
+    shell = Shell(reachable)
+    with shell.up("--", "rev"):
+        pid = int(shell.glob(f"pids/{name}")[0].read_text())
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            assert f"{text} did not respond" in shell.run("status", status=1).stdout
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        assert shell.say("hello") == "olleh"
+
+
 def operate(house):
     """Return a function that runs `corral messages` on this deployment."""
     leave_only(AGENT, house.topology)

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import os
+import signal
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -90,6 +92,22 @@ async def test_a_turn_from_prepare_to_forget(host: RunnerHost) -> None:
         assert seen.client.query([("t", 1)])
         assert (await seen.event(RunState)).state is RunPhase.UNKNOWN
     assert seen.links[1:] == ["lost"]  # cancelled: once, and no event after it
+
+
+@pytest.mark.suite("ci")
+async def test_a_frozen_runner_misses_a_ping_and_keeps_its_connection(host: RunnerHost) -> None:
+    runner = host.start()
+    async with client(host.socket) as seen:
+        await seen.link(1)
+        assert await seen.client.ping(WAIT_S)
+        runner.send_signal(signal.SIGSTOP)
+        try:
+            await asyncio.to_thread(os.waitid, os.P_PID, runner.pid, os.WSTOPPED | os.WNOWAIT)
+            assert [await seen.client.ping(0.01) for _ in range(2)] == [False, False]
+        finally:
+            runner.send_signal(signal.SIGCONT)
+        assert [await seen.client.ping(WAIT_S) for _ in range(2)] == [True, True]
+        assert len(seen.links) == 1
 
 
 async def test_kill(host: RunnerHost) -> None:

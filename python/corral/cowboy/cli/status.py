@@ -1,24 +1,43 @@
 """Collect an agent's status from its daemon and from Redis."""
 
 import asyncio
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, Final
 
 from corral.core.control_socket import ask
-from corral.core.errors import CorralError
+from corral.core.errors import CorralError, UnavailableError
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams.admin_access import is_set_up, operator_endpoint
 
 STATUS_TIMEOUT_S: Final = 5.0
+REDIS_TIMEOUT_S: Final = 3.0
+_REDIS_SILENT: Final = UnavailableError(f"Redis did not respond within {REDIS_TIMEOUT_S:g} s")
 
 
-def collect_status(settings: CowboySettings, agent: str) -> dict[str, Any]:
-    """Return one agent's part of `cowboy status --json`.
+def collect_statuses(settings: CowboySettings, agents: Sequence[str]) -> list[dict[str, Any]]:
+    """Return each agent's part of `cowboy status --json`.
 
     `sources` and `daemon` come from the daemon, or `error` has its failure. `redis` comes from the
     streams, or `redis_error` has that failure; both are absent if the daemon responded and Redis
     access is not configured. An agent is healthy only if its daemon reports every source as
     healthy, and has no `faults`.
     """
+    with ThreadPoolExecutor(len(agents) or 1) as pool:  # each daemon may wait for a frozen peer
+        reports = list(pool.map(partial(_ask_daemon, settings), agents))
+    streams: dict[str, Any] = {}
+    for report in reports:
+        # Without an operator's credential, report only the daemon's status.
+        if not report["error"] and not is_set_up(settings):
+            continue
+        if streams != {"redis_error": _REDIS_SILENT.as_dict()}:  # all agents share one Redis
+            streams = _status_from_redis(settings, report["agent"])
+        report.update(streams)
+    return reports
+
+
+def _ask_daemon(settings: CowboySettings, agent: str) -> dict[str, Any]:
     report: dict[str, Any] = {
         "agent": agent,
         "healthy": False,
@@ -29,10 +48,11 @@ def collect_status(settings: CowboySettings, agent: str) -> dict[str, Any]:
         "redis_error": None,
     }
     try:
-        answer = ask(settings.control_socket(agent), {"op": "status"}, STATUS_TIMEOUT_S)
+        answer = ask(
+            settings.control_socket(agent), {"op": "status", "probe": True}, STATUS_TIMEOUT_S
+        )
     except CorralError as error:
-        report["error"] = error.as_dict()
-        return report | _status_from_redis(settings, agent)
+        return report | {"error": error.as_dict()}
     sources = answer.pop("sources", [])
     is_daemon_healthy = answer.pop("healthy", True) is True and not answer.get("faults")
     report["healthy"] = (
@@ -40,11 +60,7 @@ def collect_status(settings: CowboySettings, agent: str) -> dict[str, Any]:
         and bool(sources)
         and all(source.get("healthy") is True for source in sources)
     )
-    report |= {"sources": sources, "daemon": answer}
-    # Without an operator's credential, report only the daemon's status.
-    if not is_set_up(settings):
-        return report
-    return report | _status_from_redis(settings, agent)
+    return report | {"sources": sources, "daemon": answer}
 
 
 def _status_from_redis(settings: CowboySettings, agent: str) -> dict[str, Any]:
@@ -53,6 +69,9 @@ def _status_from_redis(settings: CowboySettings, agent: str) -> dict[str, Any]:
     try:
         endpoint = operator_endpoint(settings)
         sources = settings.load_sources(agent).sources.values()
-        return {"redis": asyncio.run(admin.inspect_sources(endpoint, sources))}
+        inspection = asyncio.wait_for(admin.inspect_sources(endpoint, sources), REDIS_TIMEOUT_S)
+        return {"redis": asyncio.run(inspection)}
+    except TimeoutError:
+        return {"redis_error": _REDIS_SILENT.as_dict()}
     except CorralError as error:
         return {"redis_error": error.as_dict()}

@@ -16,6 +16,7 @@ from corral.core.errors import CorralError, UsageError
 from corral.cowboy.daemon.anomalies import Anomalies
 from corral.cowboy.daemon.faults import Faults
 from corral.cowboy.daemon.metrics import Gauges
+from corral.cowboy.daemon.probes import NOT_PROBED, PROBE_S, Silent, find_silent
 from corral.cowboy.daemon.state import DaemonState
 from corral.cowboy.domain import METADATA_FIELDS, TERMINAL, State, parse_turn_id, unpack_id
 from corral.cowboy.engine.engine import Engine
@@ -63,9 +64,11 @@ class ControlHandlers:
 
     # ------------------------------------------------------------ status
 
-    async def status(self, _request: Request) -> dict[str, object]:
+    async def status(self, request: Request) -> dict[str, object]:
+        """With `probe`, a source is healthy only if Redis and the runner respond now."""
         daemon = self._daemon
-        sources = [await self._describe_source(name) for name in daemon.engines]
+        silent = await find_silent(daemon) if request.get("probe") is True else NOT_PROBED
+        sources = [await self._describe_source(name, silent) for name in daemon.engines]
         runner = None
         if daemon.runner is not None:
             runner = {"connected": daemon.runner.connected, "runner": daemon.runner.runner_id}
@@ -120,11 +123,11 @@ class ControlHandlers:
         _, reason = self._health(self._daemon.engines[name], self._daemon.sessions[name])
         return not reason
 
-    async def _describe_source(self, name: str) -> dict[str, object]:
+    async def _describe_source(self, name: str, silent: Silent) -> dict[str, object]:
         engine = self._daemon.engines[name]
         session = self._daemon.sessions[name]
         open_turns = engine.machine.turns
-        state, reason = self._health(engine, session)
+        state, reason = self._health(engine, session, silent)
         oldest = open_turns.oldest_unanswered()
         now_ms = engine.shared.clock.wall_ms()
         oldest_unanswered = None
@@ -175,7 +178,9 @@ class ControlHandlers:
             return None
         return round(self._daemon.clock.mono_s() - session.last_poll_s, 3)
 
-    def _health(self, engine: Engine, session: Session) -> tuple[str, str]:
+    def _health(
+        self, engine: Engine, session: Session, silent: Silent = NOT_PROBED
+    ) -> tuple[str, str]:
         """The state of a source and, when it is not healthy, the reason."""
         # Without Redis there are no ledger writes that could clear a storage error.
         untried = engine.loaded.is_set() and isinstance(session.fault, RedisFault | Blocked)
@@ -183,6 +188,8 @@ class ControlHandlers:
         if error is not None and not untried:
             state = "storage_full" if "full" in str(error) else "storage_failed"
             return state, str(error)
+        if silent.redis and session.state in ("draining", "running"):
+            return "stalled", f"Redis did not respond within {PROBE_S:g} s"
         if session.state == "draining":
             return session.state, ""
         if session.state != "running":
@@ -194,13 +201,15 @@ class ControlHandlers:
             return "stalled", f"the last poll is {age_s} s old, expected at most {limit_s:g} s"
         if session.full:
             return "redis_full", str(classify_error_text("OOM"))
-        return "running", self._why_no_start(engine)
+        return "running", self._why_no_start(engine, silent)
 
-    def _why_no_start(self, engine: Engine) -> str:
+    def _why_no_start(self, engine: Engine, silent: Silent) -> str:
         """Return why the runner starts no turn of this source, or an empty string."""
         runner = self._daemon.runner
         if engine.needs_runner and (runner is None or not runner.connected):
             return "the runner is unreachable: no turn can start"
+        if engine.needs_runner and silent.runner:
+            return f"the runner did not respond within {PROBE_S:g} s: no turn can start or end"
         refusals = list(engine.machine.turns.refusals.values())
         return f"the runner cannot start a turn and is retrying: {refusals[0]}" if refusals else ""
 

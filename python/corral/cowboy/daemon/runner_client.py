@@ -7,6 +7,7 @@ have arrived, so after ``on_connected`` the daemon queries all its open turns.
 import asyncio
 import random
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
@@ -116,6 +117,21 @@ class RunnerClient:
             raise UnavailableError("the runner did not respond", hint="try again")
         return response.result()
 
+    async def ping(self, timeout_s: float) -> bool:
+        """Whether the runner responds in time. It responds to each hello, also to a repeated one.
+
+        A timeout leaves the connection open: the runner would take its loss for the daemon's death.
+        """
+        connection = self._connection
+        if connection is None:
+            return False
+        if connection.answered.is_set():  # concurrent callers share one response
+            connection.answered.clear()
+            self._send(self._hello)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(connection.answered.wait(), timeout_s)
+        return connection.answered.is_set() and not connection.lost.is_set()
+
     def _send(self, request: Request) -> bool:
         frame = domain.encode_request(request)
         return self._connection is not None and self._connection.send(frame)
@@ -211,11 +227,12 @@ class _Connection(asyncio.Protocol):
             case Welcome(protocol, runner):
                 if protocol != domain.PROTOCOL_VERSION:
                     raise FrameError(f"the runner speaks protocol {protocol}")
-                if self.runner_id is not None:
+                if self.answered.is_set():
                     raise FrameError("a second hello response")
-                self.runner_id = runner
                 self.answered.set()
-                self._on_welcome(self)
+                if self.runner_id is None:
+                    self.runner_id = runner
+                    self._on_welcome(self)
             case Rejected(reason):
                 _log.error("runner_rejected", reason=reason)
                 self.abort()

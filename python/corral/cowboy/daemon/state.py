@@ -8,7 +8,7 @@ from corral.core.sqlite import SqliteWriter
 from corral.cowboy.daemon.runner_client import RunnerClient
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.session import Session
-from corral.cowboy.settings import CowboySettings
+from corral.cowboy.settings import CowboySettings, RedisEndpoint
 
 
 class LedgerState(Protocol):
@@ -24,6 +24,7 @@ class DaemonState(LedgerState, Protocol):
     """Adds the connections, for health reports."""
 
     uuid: str
+    endpoint: RedisEndpoint
     writer: SqliteWriter
     notifier: Notifier
     sessions: dict[str, Session]

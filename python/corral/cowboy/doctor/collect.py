@@ -79,7 +79,7 @@ def collect_facts(settings: CowboySettings, agent: str) -> Examined:
 def ask_daemon(settings: CowboySettings, agent: str) -> DaemonFacts:
     socket = settings.control_socket(agent)
     try:
-        status = ask(socket, {"op": "status"}, ASK_TIMEOUT_S)
+        status = ask(socket, {"op": "status", "probe": True}, ASK_TIMEOUT_S)
     except CorralError as error:
         return DaemonFacts(error=error.message)
     facts = DaemonFacts(status=status)

@@ -24,7 +24,7 @@ class TestStatus:
         answer = {"agent": "scout", "healthy": True, "sources": [source_status()], "runner": None}
         with FakeDaemon(host.control("scout"), {"status": answer}) as daemon:
             result, as_json = run("status", "scout"), run("status", "scout", "--json")
-        assert daemon.asked == [{"op": "status"}] * 2
+        assert daemon.asked == [{"op": "status", "probe": True}] * 2
         assert (result.exit_code, as_json.exit_code) == (0, 0)
         assert result.out.splitlines()[0] == "agent scout: healthy"
         assert result.out.splitlines()[1].startswith("SOURCE  STATE    HEALTHY  LAST POLL")
