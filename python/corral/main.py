@@ -205,12 +205,15 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
 
 
 @cli.command()
-@click.option("--attention", is_flag=True, help="Only the unknown, failed, stuck and held.")
+@click.option("--attention", is_flag=True, help="Only those that need a person.")
 @click.option("--state", type=click.Choice([state.value for state in State]))
 @click.option("--origin", type=click.Choice(ORIGINS))
 @click.option("--agent", metavar="NAME")
 @click.option("--sender", metavar="ID")
-@click.option("--room", metavar="ID", help="A Matrix room, an A2A context or a channel.")
+@click.option("--search", metavar="TEXT", help="Part of a name, or an issue's number.")
+@click.option(
+    "--room", metavar="ROOM", help="A Matrix room's id or name, an A2A context or a channel."
+)
 @click.option("--since", metavar="TIME", help="An age such as 12h, or an ISO 8601 time.")
 @click.option("--until", metavar="TIME", help="Like --since.")
 @click.option("--limit", metavar="N", help=f"Page size, up to {PAGE_MAX}. Default: {PAGE_DEFAULT}.")

@@ -10,7 +10,8 @@ from urllib.parse import urlencode
 class Console:
     """Takes the text in which the link was printed."""
 
-    def __init__(self, printed):
+    def __init__(self, printed, pid=None):
+        self.pid = pid
         match = re.search(r"http://(127\.0\.0\.1:\d+)/\?token=([\w-]+)", printed)
         assert match, printed
         self.link, self.address, self.token = match[0], match[1], match[2]

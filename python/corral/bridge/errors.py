@@ -37,7 +37,7 @@ class NoSuchJobError(BridgeError):
 
 
 class WaitingTaskError(NoSuchJobError):
-    """The id belongs to an issue task that has no job yet."""
+    """The id belongs to an issue task that waits, or has no job."""
 
     code: ClassVar[str] = "task_waiting"
 

@@ -53,6 +53,7 @@ SPANS: Final = {"1h": (120_000, 30), "24h": (3_600_000, 24)}
 # A result is reused for this many times as long as it took, up to the limit.
 KEPT_FACTOR: Final = 20
 KEPT_MAX_S: Final = 15.0
+STATUS_KEPT_MAX_S: Final = 1.0  # the page must show a fault within 15 s
 TABLE_ROWS: Final = 20
 TABLES: Final = {
     "schedules": ("schedules", "list", "--limit", str(TABLE_ROWS + 1)),
@@ -135,7 +136,7 @@ class Console:
         return web.json_response(await self._messages.list_page(query))
 
     async def _get_status(self, _request: web.Request) -> web.Response:
-        return await self._reuse("status", self._read_status)
+        return await self._reuse("status", self._read_status, STATUS_KEPT_MAX_S)
 
     async def _read_status(self) -> Json:
         here = self._readers.here
@@ -175,14 +176,16 @@ class Console:
                 tables[name] = {"error": error}
         return tables
 
-    async def _reuse(self, key: str, read: Callable[[], Awaitable[Json]]) -> web.Response:
+    async def _reuse(
+        self, key: str, read: Callable[[], Awaitable[Json]], kept_max_s: float = KEPT_MAX_S
+    ) -> web.Response:
         """Keep a result for a while, so that open pages put little load on a large ledger."""
         started_s = time.monotonic()
         until_s, result = self._kept.get(key, (0.0, {}))
         if started_s >= until_s:
             result = await read()
             ended_s = time.monotonic()
-            kept_s = min(KEPT_FACTOR * (ended_s - started_s), KEPT_MAX_S)
+            kept_s = min(KEPT_FACTOR * (ended_s - started_s), kept_max_s)
             self._kept[key] = (ended_s + kept_s, result)
         return web.json_response(result)
 
@@ -190,11 +193,17 @@ class Console:
         any_id = request.query.get("id", "")
         if not 0 < len(any_id) <= ID_MAX_CHARS or any_id[0] == "-" or not any_id.isprintable():
             raise UsageError("that is not the id of a message")
-        records = await tracing.collect_records(any_id, self._readers)
-        request_id, at_ms = identify_request(records)
-        message = await self._messages.find(request_id, at_ms, wall_ms())
-        dismissable = message["id"] if message and message["attention"] else None
-        timeline = build_timeline(any_id, records, self._directories, dismissable)
+        try:
+            records = await tracing.collect_records(any_id, self._readers)
+        except UsageError:  # an issue task may have no job, and then only its row knows it
+            records = tracing.Records()
+            if not (message := await self._messages.find_issue_task(any_id, wall_ms())):
+                raise
+        else:
+            message = await self._messages.find(*identify_request(records), wall_ms())
+            if not message and (issue := (records.job or {}).get("issue_status")):
+                message = await self._messages.find_issue_task(issue["task_id"], wall_ms())
+        timeline = build_timeline(any_id, records, self._directories, message)
         return web.json_response({"message": message, **timeline})
 
 

@@ -1,7 +1,8 @@
 """Remove requests from "needs attention".
 
 The bridge records that for an ambiguous or dead job. Any other request goes into a file, with its
-state: it needs attention again if that changes.
+state: it needs attention again if that changes. The file also has each request's task, by which the
+next service knows the request when the first is unavailable.
 """
 
 import json
@@ -15,7 +16,9 @@ from corral.core.errors import StorageError
 NAME: Final = "dismissed.json"
 KEPT_MAX: Final = 500  # per service; a query carries them all
 
-Dismissed = dict[str, list[str]]  # "ID STATE", by service
+TASKS: Final = "tasks"
+
+Dismissed = dict[str, list[str]]  # the keys of `Query.dismissed`, by service or under `TASKS`
 
 
 def locate_file(directories: Sequence[Path], variables: Mapping[str, str]) -> Path:
@@ -40,8 +43,14 @@ def add_dismissed(file: Path, messages: Sequence[Mapping[str, Any]]) -> None:
     """`messages` are rows of `corral messages`. Raises `StorageError`."""
     dismissed = read_dismissed(file)
     for message in messages:
-        keys = [*dismissed.get(message["service"], ()), f"{message['id']} {message['state']}"]
-        dismissed[message["service"]] = keys[-KEPT_MAX:]
+        state = message["state"]
+        keys = [(message["service"], f"{message['id']} {state}")]
+        if issue := message["issue"]:
+            keys.append((message["service"], f"{issue['task_id']} {issue['state']}"))
+        if task_id := message["task_id"]:  # the services may name the same ending differently
+            keys.append((TASKS, f"{task_id} {state}" if message["open"] else task_id))
+        for name, key in keys:
+            dismissed[name] = [*dismissed.get(name, ()), key][-KEPT_MAX:]
     temporary = file.with_suffix(f".{os.getpid()}")
     try:
         file.parent.mkdir(parents=True, exist_ok=True)

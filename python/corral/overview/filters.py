@@ -14,7 +14,7 @@ from corral.core.errors import UsageError
 from corral.core.text import is_storable
 
 ORIGINS: Final = ("matrix", "schedule", "webhook", "issue", "pull", "late", "a2a", "redis", "tamq")
-NAMES: Final = ("agent", "sender", "room")
+NAMES: Final = ("agent", "sender", "room", "search")
 CHOICES: Final = {
     "state": tuple(State),
     "origin": ORIGINS,
@@ -45,6 +45,7 @@ def parse_filters(given: Mapping[str, str], now_ms: int) -> Query:
         sender=given.get("sender") or None,
         room=given.get("room") or None,
         agent=given.get("agent") or None,
+        search=given.get("search", "").strip() or None,
         attention=given.get("attention") in {"1", "true"},
         since_ms=_parse_time("since", given["since"], now_ms) if given.get("since") else 0,
         until_ms=_parse_time("until", given["until"], now_ms) if given.get("until") else ROW_MAX,

@@ -10,15 +10,15 @@ import json
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core.diagnosis.listing import Query, Row, State
+from corral.core.diagnosis.listing import Query, Row, State, format_issue_status
 from corral.core.text import printable
 from corral.core.wire.costs import format_cost
-from corral.overview.dismissals import Dismissed, read_dismissed
+from corral.overview.dismissals import TASKS, Dismissed, read_dismissed
 from corral.overview.filters import make_cursor
 from corral.overview.hops import format_ms
 from corral.overview.readers import Readers
@@ -90,6 +90,10 @@ class Messages:
         page = await self.list_page(Query(now_ms, since_ms=at_ms - 1, until_ms=at_ms + 1))
         return next((message for message in page["messages"] if message["id"] == request_id), None)
 
+    async def find_issue_task(self, task_id: str, now_ms: int) -> dict[str, Any] | None:
+        page = await self.list_page(Query(now_ms, origin="issue", search=task_id))
+        return next((message for message in page["messages"] if message["issue"]), None)
+
     async def count_activity(self, now_ms: int, bucket_ms: int, buckets: int) -> dict[str, Any]:
         """Count the requests of the last `buckets` intervals by state, with their reply times."""
         since_ms = (now_ms // bucket_ms - buckets + 1) * bucket_ms
@@ -148,11 +152,11 @@ class Messages:
             floor_ms = last_row["at_ms"]
         query = replace(
             query,
-            dismissed=self._dismissed.get(service, ()),
+            dismissed=[*self._dismissed.get(service, ()), *self._dismissed.get(TASKS, ())],
             floor_ms=floor_ms,
             without=list(left_out),
         )
-        text = json.dumps(asdict(query))
+        text = json.dumps(query.as_dict())
         answer = await self._readers.ask(service, Question("requests", ("requests", text)))
         ledgers = answer.data["ledgers"] if answer.data else {service: {"error": answer.trouble}}
         ended_s = time.monotonic()
@@ -188,6 +192,7 @@ def _describe_row(ledger: str, row: Row, now_ms: int) -> dict[str, Any]:
         "task_id": row["task_id"],
         "room_name": row.get("room_name"),
         "cause": row.get("cause"),
+        "issue": row.get("issue"),
         "answerer": row.get("answerer", row["sender"]) if row["state"] == State.QUESTION else None,
         **_describe_cost(row),
     }
@@ -242,7 +247,12 @@ def _format_cells(message: Data) -> tuple[str, ...]:
     origin = " ".join(part for part in (message["origin"], message["origin_name"]) if part)
     state = message["state"]
     reason = message["reason"]
-    if state not in {reason, State.ANSWERED, State.HELD}:
+    if issue := message.get("issue"):
+        status = format_issue_status(issue)
+        state = f"{state}, {status}" if state in {State.STUCK, State.HELD} else status
+    elif state == State.CANCELLED and message.get("cause"):
+        state += f" ({message['cause']})"
+    elif state not in {reason, State.ANSWERED, State.HELD}:
         state += f" ({reason})"
     names = {**message, "room": message.get("room_name") or message["room"]}
     cells = (

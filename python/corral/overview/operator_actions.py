@@ -10,7 +10,7 @@ from typing import Any, Final
 from corral import programs
 from corral.core.clock import wall_ms
 from corral.core.diagnosis.fault_kinds import find_kind
-from corral.core.diagnosis.listing import Query
+from corral.core.diagnosis.listing import OPEN, Query
 from corral.core.errors import UnavailableError, UsageError
 from corral.overview import daemons, dismissals, egress, public, units
 from corral.overview.filters import parse_filters
@@ -33,14 +33,21 @@ async def dismiss_requests(readers: Readers, file: Path, ids: Sequence[str]) -> 
     listed = await _list_attention(Messages(readers, file))
     chosen = [_find_request(listed, any_id) for any_id in ids] if ids else listed
     for message in chosen:
-        has_ended = not message["open"] and message["reason"] not in DELIVERED_FAILURES
-        if message["service"] == BRIDGE and has_ended:
+        if _may_be_unresolved(message):
             words = ("resolve", message["id"], "--note", NOTE)
             answer = await _ask_bridge(words, readers.variables)
             if answer.data is None and answer.code != "invalid_state":  # not ambiguous or dead
                 raise UnavailableError(answer.trouble)
     await asyncio.to_thread(dismissals.add_dismissed, file, chosen)
     return [message["id"] for message in chosen]
+
+
+def _may_be_unresolved(message: Mapping[str, Any]) -> bool:
+    if message["service"] != BRIDGE or message["reason"] in DELIVERED_FAILURES:
+        return False
+    if issue := message["issue"]:  # its id is its job's, if it has one
+        return issue["task_id"] != message["id"] and message["state"] not in OPEN
+    return not message["open"]
 
 
 async def _list_attention(messages: Messages) -> list[dict[str, Any]]:

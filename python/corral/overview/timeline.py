@@ -18,6 +18,7 @@ from corral.programs import ENV_FILE
 
 RUNBOOKS: Final = "docs/runbooks"
 NOTICES_PAGE: Final = "docs/reference/bridge-notices.md"
+ISSUES_PAGE: Final = "docs/reference/issues.md"
 REPLIES: Final = frozenset({"completed", "input_required"})
 INTERRUPTED: Final = frozenset({"interrupted", "poisoned", "held"})
 RUNNER_STOPPED: Final = (
@@ -36,14 +37,14 @@ class Advice:
 
 
 def build_timeline(
-    any_id: str, records: Records, directories: Sequence[Path], dismissable: str | None = None
+    any_id: str, records: Records, directories: Sequence[Path], message: Data | None = None
 ) -> dict[str, Any]:
     """The suggested commands start by loading the environment of `directories`.
 
-    `dismissable` is the request's id, if it needs attention.
+    `message` is its row of `corral messages`. Only an issue task may come without `records`.
     """
-    chain = build_chain(records)
-    advice = _advise(any_id, records, chain)
+    chain = build_chain(records) if records.anything else Chain((), None, (), "", 0)
+    advice = _advise_on_issue(message, records, chain) or _advise(any_id, records, chain)
     sources = [
         shlex.join(("source", str(directory.absolute() / ENV_FILE))) for directory in directories
     ]
@@ -57,8 +58,8 @@ def build_timeline(
     if question := _describe_question(records):
         gap = question
     dismiss = None
-    if dismissable:
-        words = ["dismiss", dismissable]
+    if message and message["attention"]:
+        words = ["dismiss", message["id"]]
         for directory in directories:
             words += ["--dir", str(directory.absolute())]
         dismiss = f"{hints.program('corral')} {shlex.join(words)}"
@@ -142,7 +143,11 @@ def _list_steps(records: Records, chain: Chain) -> Iterator[Hop]:
 def _list_causes(records: Records, gap: str | None) -> Iterator[str]:
     """Say why the message is in its state, starting with what its sender was told."""
     job = records.job or {}
-    if job.get("cause"):
+    if _is_stopped(job):
+        yield records.job_notice
+        if not gap:
+            return
+    elif job.get("cause"):
         yield job["cause"]
         if job["reason"] == "run_failed":
             return
@@ -172,6 +177,29 @@ def _to_sentence(text: str) -> str:
     if not starts_with_program:
         text = text[0].upper() + text[1:]
     return f"{text}."
+
+
+def _is_stopped(job: Data) -> bool:
+    return bool(job.get("canceled_by")) and job["reason"] in {"canceled", "task_canceled"}
+
+
+def _advise_on_issue(message: Data | None, records: Records, chain: Chain) -> Advice | None:
+    """Return None if this is no issue task, or if its job is in transit or has failed."""
+    issue = message["issue"] if message else None
+    if not (message and issue) or chain.gap:
+        return None
+    if records.job and message["state"] in {"failed", "unknown", "held"}:
+        return None
+    if issue["remedy"]:
+        return Advice(f"{issue['remedy']} The task then starts by itself.", page=ISSUES_PAGE)
+    if not issue["is_current"] or issue["section"] in {"finished", "no_change"}:
+        return Advice("Nothing: the task has ended.")
+    if issue["section"] in {"ready", "unchecked"}:
+        return Advice("Review its pull request.")
+    details = f"In the room, !issues {issue['number']} has the details."
+    if issue["section"] == "needs_you":
+        return Advice(f"It is up to {message['sender']}. {details}", page=ISSUES_PAGE)
+    return Advice(f"Nothing for now. {details}")
 
 
 def _advise(any_id: str, records: Records, chain: Chain) -> Advice:
@@ -226,7 +254,7 @@ def _advise_on_end(trace: str, records: Records) -> Advice:
                 text += "Check for side effects before it is sent again."
             text = text or _to_sentence(describe_turn(records, case).todo)
             return Advice(text, (trace,), f"{RUNBOOKS}/missing-reply.md")
-    if records.job_notice:
+    if records.job_notice and not _is_stopped(records.job or {}):
         reason = (records.job or {})["reason"]
         return Advice(f"The manual lists the action for {reason}.", (trace,), NOTICES_PAGE)
     if any(task["state"] == "failed" for task in records.tasks.values()):

@@ -24,6 +24,7 @@ TAMQ = "tamq"
 ROUNDS_MAX: Final = 6
 TURN: Final = re.compile(r"(?P<agent>[a-z][a-z0-9-]*)\.[a-z][a-z0-9-]*\.\d+\.\d+-\d+")
 WAKE: Final = re.compile(r"\d+-[0-9a-f]{32}")
+ISSUE: Final = re.compile(r"(?i)(?P<mark>issue[ :]#?|#)?(?P<number>[0-9]{1,9})")
 # The error codes for an unknown id, and for an id that matches several jobs.
 UNKNOWN: Final = frozenset({"not_found", "no_such_task", "invalid_request", "usage"})
 ENCRYPTED: Final = "encrypted_event"
@@ -80,7 +81,10 @@ async def collect_records(any_id: str, readers: Readers) -> Records:
     await readers.start()
     agents = await asyncio.to_thread(_read_agents, readers.here, readers.variables)
     tracer = _Tracer(readers, agents)
-    await tracer.look_up_id(any_id)
+    issue = ISSUE.fullmatch(any_id)
+    await tracer.look_up_id(f"issue:{issue['number']}" if issue and issue["mark"] else any_id)
+    if issue and not (tracer.records.anything or tracer.records.several):
+        await tracer.look_up_id(f"issue:{issue['number']}")  # a transaction's id comes first
     if tracer.records.several:
         raise UsageError(
             f"{any_id!r} matches several messages", hint="; ".join(tracer.records.several)

@@ -165,7 +165,7 @@ class Shell:
     def console(self, *words):
         with self.start("console", *words) as process:
             try:
-                yield Console(process.stdout.readline())
+                yield Console(process.stdout.readline(), process.pid)
             finally:
                 process.terminate()
                 assert (process.communicate(timeout=WAIT_S)[1], process.returncode) == ("", 0)

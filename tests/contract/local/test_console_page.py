@@ -1,7 +1,7 @@
 """The console in Chromium, on `corral up --bridge` after each of its services was killed.
 
 `CORRAL_SCREENSHOT=docs/images/console.png` renews the picture in the manual. The test's directory
-keeps screenshots of both widths and both colour schemes.
+keeps screenshots of three widths and both colour schemes.
 """
 
 import asyncio
@@ -19,12 +19,14 @@ from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness import browser
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.console import Console
+from tests.harness.issue_rows import BACKLOG, REPOSITORY, add_backlog
 
 pytestmark = pytest.mark.timeout(900)
 
 AGENT = (
     'read -r text; case $text in *hang*) touch "$0"; exec tail -f /dev/null;; esac; echo "$text"'
 )
+FROZEN = ("redis", "runner")
 HOSTILE = "<img src=x onerror=alert(1)>"
 # Earlier jobs, so that the chart has a day to show.
 HISTORY = """
@@ -49,10 +51,13 @@ class Stack:
         self.shell, self.console = shell, Console(shell.printed)
 
     def query(self, statement):
+        return self.on_ledger(lambda connection: connection.fetchval(statement))
+
+    def on_ledger(self, work):
         async def fetch():
             connection = await asyncpg.connect(self.shell.glob("database")[0].read_text())
             try:
-                return await connection.fetchval(statement)
+                return await work(connection)
             finally:
                 await connection.close()
 
@@ -149,6 +154,16 @@ def test_the_page_updates_itself_and_shows_names_as_text(stack, tmp_path):
     assert "since must be an age" in seen["badFilter"]
 
 
+def test_nothing_looks_healthy_while_a_process_is_frozen(stack, tmp_path):
+    pids = {name: int(stack.shell.glob(f"pids/{name}")[0].read_text()) for name in FROZEN}
+    with stack.shell.console() as console:
+        pids["console"] = console.pid
+        seen = visit(stack, "freeze", tmp_path, link=console.link, pids=pids)
+    assert all("unhealthy" in seen[name]["verdict"] for name in FROZEN)
+    assert seen["console"]["verdict"] == "No current data"
+    assert not any("healthy" in one["health"] for one in seen.values())
+
+
 def test_without_the_bridges_database_the_gateway_lists_the_requests(stack, tmp_path):
     broken = tmp_path / "env"
     (tmp_path / "database").write_text(f"postgresql:///bridge?host={tmp_path}")
@@ -156,6 +171,29 @@ def test_without_the_bridges_database_the_gateway_lists_the_requests(stack, tmp_
     broken.write_text(f"{lines}export BRIDGE_DATABASE_FILE={tmp_path}/database\n")
     with stack.shell.console("--dir", str(tmp_path)) as console:
         seen = visit(stack, "read", tmp_path, link=console.link)
+        stack.shell.run("dismiss", stack.unknown["id"])
+        shutil.copy(stack.shell.glob("dismissed.json")[0], tmp_path)
+        assert console.get("messages", attention=1)["messages"] == []
     assert seen["verdict"] == "1 service is unhealthy, and 1 request needs attention"
     assert "Bridge is unavailable" in seen["attention"]
     assert "outcome unknown" in seen["attention"]
+
+
+def test_issue_tasks_have_the_states_of_the_list(stack, tmp_path):
+    stack.on_ledger(lambda sql: add_backlog(sql, room_id="!ops:corral.test"))
+    seen = visit(stack, "backlog", tmp_path)
+    listed = json.loads(stack.shell.run("messages", "--origin=issue", "--json").stdout)["messages"]
+    table = stack.shell.run("messages", "--origin=issue").stdout
+    assert len(listed) == len(BACKLOG)
+    for message, cell, line in zip(listed, seen["states"], table.splitlines()[1:], strict=True):
+        assert all(message["issue"][key] in cell for key in ("label", "text"))
+        assert message["issue"]["text"] in line
+    assert "the model's account has no credit" in seen["attention"]
+    assert seen["link"] == f"{REPOSITORY}/pull/101"
+    assert "$1,234.50" in seen["cards"]["1"] or "$1234.50" in seen["cards"]["1"]
+    assert "stopped by @bob:example.org" in seen["cards"]["17"]
+    assert "waits for its turn" in seen["cards"]["19"]
+    assert "The operator must add credit" in seen["cards"]["22"]
+    assert "stopped by @bob" in stack.shell.run("trace", "#17", status=64).stderr
+    stack.shell.run("dismiss", "--all")
+    assert stack.console.get("messages", attention=1)["total"] == 0

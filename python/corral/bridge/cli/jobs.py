@@ -130,6 +130,8 @@ def explain(output: Output, any_id: str) -> None:
     lines = admin.explain_job(row)
     notice = "" if row["reason"] == Reason.ANSWERED else NOTICES.get(row["reason"], "")
     notice = notice.removesuffix(f" {HOW_TO_RETRY}")
+    if row["canceled_by"] and row["reason"] in (Reason.CANCELED, Reason.TASK_CANCELED):
+        notice = f"It was stopped by {row['canceled_by']}."
     fields = {"job_id": row["job_id"], "state": row["state"], "lines": lines, "notice": notice}
     output.show(fields, "\n".join(lines))
 
@@ -139,7 +141,8 @@ def list_requests(query: Query) -> dict[str, Any]:
 
     settings = load_settings()
     return with_ledger(
-        lambda ledger: listing.list_requests(ledger, query, settings.local_url), settings
+        lambda ledger: listing.list_requests(ledger, query, settings.local_url, settings.time_zone),
+        settings,
     )
 
 
@@ -148,17 +151,21 @@ def _load_job(any_id: str) -> dict[str, Any]:
     from corral.bridge.ledger.operators import admin, listing
     from corral.bridge.webhooks.store import explain_delivery
 
-    per_conversation = load_settings().order == "conversation"
+    settings = load_settings()
+    per_conversation = settings.order == "conversation"
 
     async def fetch_job(ledger: Any) -> dict[str, Any]:
-        if waiting := await listing.explain_waiting_task(ledger, any_id):
-            raise waiting  # `issue:12` must not lead to an earlier task's job
+        if jobless := await listing.explain_jobless_task(ledger, any_id, settings.time_zone):
+            raise jobless  # `issue:12` must not lead to an earlier task's job
         try:
             job_id = await admin.find_job(ledger, any_id)
-            return await admin.read_job(ledger, job_id, order_per_conversation=per_conversation)
+            job = await admin.read_job(ledger, job_id, order_per_conversation=per_conversation)
         except NoSuchJobError as error:
             known = await explain_event(ledger, any_id) or await explain_delivery(ledger, any_id)
             raise known or error from None
+        task_id = job.pop("issue_task")
+        status = task_id and await listing.read_issue_status(ledger, task_id, settings.time_zone)
+        return job | {"issue_status": status}
 
     return with_ledger(fetch_job)
 

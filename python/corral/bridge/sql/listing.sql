@@ -4,7 +4,7 @@
 -- name: matching
 -- $1 state, $2 origin, $3 sender, $4 room, $5 agent, $6 attention, $7 only open jobs, $8 since,
 -- $9 until, $10 held tasks, $11 how long a failure is shown, $12 stalled after, $13 overdue after,
--- $14 blocked tasks, $15 dismissed requests
+-- $14 blocked tasks, $15 dismissed requests, $16 the text to search for, $17 its number
 WITH requests AS (
     SELECT seq AS position, job_id AS id, created_at, terminal_at, input_deadline_at,
            CASE origin WHEN 'message' THEN 'matrix' WHEN 'label' THEN 'issue' ELSE origin END AS origin,
@@ -13,7 +13,9 @@ WITH requests AS (
                 THEN (SELECT 'issue ' || number FROM bridge_issues WHERE bridge_issues.task_id = d.issue)
                 ELSE origin_name END AS origin_name,
            CASE WHEN origin <> 'webhook' THEN nullif(sender, '') END AS sender,  -- not its approver
-           room_id AS room, ghost AS agent, cause, nullif(sender, '') AS answerer,
+           room_id AS room, ghost AS agent, nullif(sender, '') AS answerer, issue,
+           coalesce(CASE WHEN reason IN ('canceled', 'task_canceled') THEN 'stopped by ' || canceled_by END,
+                    cause) AS cause,
            CASE
                WHEN terminal_at IS NOT NULL THEN CASE
                    -- A start that has found no clone or forge. Its task waits again.
@@ -72,60 +74,78 @@ WITH requests AS (
            SELECT seq FROM bridge_delegations
             WHERE NOT $7 AND reason NOT IN ('answered', 'nothing_to_report')
               AND created_at >= now() - $11::interval)))
-), flagged AS (
+), flagged AS NOT MATERIALIZED (
     SELECT *, coalesce(unresolved, (state IN ('stuck', 'held')
                         OR state = 'failed' AND created_at >= now() - $11::interval)
-                       AND NOT id || ' ' || state = ANY ($15::text[])) AS attention
+                       AND NOT ARRAY[id || ' ' || state, task_id, task_id || ' ' || state] && $15::text[]) AS attention
       FROM requests
-), matching AS (
+), matching AS NOT MATERIALIZED (
     SELECT * FROM flagged
      WHERE (attention OR NOT $6) AND ($1::text IS NULL OR state = $1)
        AND ($2::text IS NULL OR origin = $2) AND ($3::text IS NULL OR sender = $3)
-       AND ($4::text IS NULL OR room = $4) AND ($5::text IS NULL OR agent = $5)
+       AND ($4::text IS NULL OR room = $4
+            OR room IN (SELECT room_id FROM bridge_room_names WHERE lower(name) = lower($4)))
+       AND ($5::text IS NULL OR agent IN ($5, lower(split_part(ltrim($5, '@'), ':', 1))))
+       AND ($16::text IS NULL OR $16 IN (id, event_id, task_id)
+            OR substring(origin_name FROM '^(?:issue |pull request )?#?([0-9]+)$') = $17::integer::text
+            OR $17 IS NULL AND (
+                strpos(lower(concat_ws(E'\t', agent, sender, room, concat_ws(' ', origin, origin_name),
+                                       state, reason, cause)), lower($16)) > 0
+                OR room IN (SELECT room_id FROM bridge_room_names WHERE strpos(lower(name), lower($16)) > 0)))
+), listed AS (
+    -- An issue task's row stands for its starts, except an earlier one that is unresolved.
+    SELECT * FROM matching AS job
+     WHERE origin <> 'issue' OR NOT EXISTS (SELECT FROM bridge_issues AS i WHERE i.task_id = job.issue)
+        OR unresolved AND EXISTS (SELECT FROM bridge_delegations AS later
+                                   WHERE later.issue = job.issue AND later.seq > job.position
+                                     AND later.origin IN ('issue', 'label'))
 )
 
 -- name: page
--- $16 the position to start before, $17 limit
+-- $18 the position to start before, $19 limit
 SELECT position, id, origin, origin_name, sender, room, agent, state, reason, attention, event_id,
        task_id, cause, answerer, floor(extract(epoch FROM created_at) * 1000)::bigint AS at_ms,
        floor(extract(epoch FROM terminal_at) * 1000)::bigint AS ended_ms,
        floor(extract(epoch FROM input_deadline_at) * 1000)::bigint AS expires_ms,
        round(total.cost::numeric, 6)::float8 AS cost, total.has_unpriced, total.is_guess
-  FROM (SELECT * FROM matching WHERE position < $16 ORDER BY position DESC LIMIT $17) AS page
-  LEFT JOIN (SELECT ghost, task, cost, has_unpriced, is_guess FROM bridge_task_costs) AS total
-    ON (total.ghost, total.task) = (agent, paying_task)
+  FROM (SELECT * FROM listed WHERE position < $18 ORDER BY position DESC LIMIT $19) AS page
+  -- A reply to an issue task, or a follow-up turn, shows what the whole task has cost.
+ CROSS JOIN LATERAL bridge_issue_cost(
+           agent, coalesce(issue, (SELECT t.issue FROM bridge_task_costs AS t
+                                    WHERE (t.ghost, t.task) = (agent, paying_task))), paying_task) AS total
  ORDER BY position DESC;
 
 -- name: total
-SELECT count(*) AS total FROM matching;
+SELECT count(*) AS total FROM listed;
 
 -- name: buckets
--- $16 the length of a bucket
+-- $18 the length of a bucket
 SELECT (extract(epoch FROM start) * 1000)::bigint AS start_ms, state, requests,
        coalesce(extract(epoch FROM total) * 1000, 0)::bigint AS sum_ms,
        coalesce(extract(epoch FROM longest) * 1000, 0)::bigint AS max_ms
-  FROM (SELECT date_bin($16::interval, created_at, 'epoch') AS start, state, count(*) AS requests,
+  FROM (SELECT date_bin($18::interval, created_at, 'epoch') AS start, state, count(*) AS requests,
                sum(terminal_at - created_at) AS total, max(terminal_at - created_at) AS longest
           FROM matching GROUP BY 1, 2) AS buckets;
 
--- name: waiting_tasks
--- Issue tasks that wait, and so have no open job. It stands alone, with the columns of `page`.
--- $1 sender, $2 room, $3 agent, $4 since, $5 until, $6 the position to start before, $7 limit
-SELECT seq AS position, task_id AS id, 'issue' AS origin, number::text AS origin_name, owner AS sender,
-       room_id AS room, ghost AS agent, 'queued' AS state, coalesce(own_wait, wait_cause, state) AS reason,
-       false AS attention, NULL AS event_id, NULL AS task_id, NULL AS ended_ms, NULL AS expires_ms,
-       floor(extract(epoch FROM accepted_at) * 1000)::bigint AS at_ms
-  FROM bridge_issues
- WHERE state = 'waiting' AND NOT summarised AND ($1::text IS NULL OR owner = $1)
-   AND ($2::text IS NULL OR room_id = $2) AND ($3::text IS NULL OR ghost = $3)
-   AND accepted_at BETWEEN $4 AND $5 AND seq < $6
- ORDER BY seq DESC LIMIT $7;
+-- name: starts
+-- The latest start of each issue task.
+SELECT DISTINCT ON (issue) issue, id, state, reason, attention, unresolved, task_id, cause, answerer,
+       floor(extract(epoch FROM input_deadline_at) * 1000)::bigint AS expires_ms
+  FROM flagged WHERE origin = 'issue' AND issue IS NOT NULL ORDER BY issue, position DESC;
 
--- name: find_waiting_task
--- By its id, or as `issue:12`.
-SELECT * FROM bridge_issues
- WHERE state = 'waiting' AND NOT summarised AND $1 IN (task_id, 'issue:' || number)
- ORDER BY seq DESC LIMIT 1;
+-- name: tasks
+-- This and the following statements stand alone.
+SELECT i.*, room.name AS room_name, floor(extract(epoch FROM accepted_at) * 1000)::bigint AS at_ms,
+       floor(extract(epoch FROM ended_at) * 1000)::bigint AS ended_ms
+  FROM bridge_issues AS i LEFT JOIN bridge_room_names AS room USING (room_id) ORDER BY seq DESC;
+
+-- name: find_jobless_task
+-- The latest task with the id $1, such as `issue:12`, if it waits or the ledger has no job of it.
+SELECT task_id
+  FROM (SELECT * FROM bridge_issues WHERE $1 IN (task_id, 'issue:' || number)
+         ORDER BY state = 'waiting' DESC, seq DESC LIMIT 1) AS i
+ WHERE state = 'waiting'
+    OR NOT EXISTS (SELECT FROM bridge_delegations WHERE issue = i.task_id AND origin IN ('issue', 'label'));
 
 -- name: newest_tasks
 SELECT DISTINCT ON (ghost) task_id

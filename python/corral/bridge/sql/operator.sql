@@ -50,7 +50,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id
               ORDER BY seq) AS merged,
        d.origin, d.origin_name, d.canceled_by, d.faults, d.cause, d.held, t.txn_id, t.epoch,
-       (SELECT number FROM bridge_issues AS i WHERE i.task_id = d.issue) AS issue,
+       (SELECT number FROM bridge_issues AS i WHERE i.task_id = d.issue) AS issue, d.issue AS issue_task,
        d.failed_job, d.retried_by, waiting.job_id AS waiting_retry, waiting.retry_at,
        d.wait_cause, d.cancel_due_at IS NOT NULL AS owes_cancellation,
        d.lease_expires_at > statement_timestamp() AS lease_valid,
@@ -106,3 +106,32 @@ SELECT ghost, failures FROM bridge_failed_runs;
 
 -- name: conflicts
 SELECT coalesce(sum(times), 0)::bigint FROM bridge_transaction_conflicts;
+
+-- name: count_pulls
+-- A pull request is first counted when its task has ended, because the model is known only then.
+WITH pulls AS (
+    SELECT i.repository, i.pull_number AS number, (array_agg(i.ghost ORDER BY i.seq))[1] AS ghost,
+           (array_agg(i.model_name ORDER BY i.seq))[1] AS model,
+           coalesce(bool_or(f.pull_lifecycle = 'merged'), false) AS was_merged,
+           coalesce(bool_or(f.pull_lifecycle = 'closed'), false) AS was_closed,
+           round(coalesce(sum(total.cost), 0)::numeric, 6)::float8 AS cost
+      FROM bridge_issues AS i
+      LEFT JOIN bridge_issue_facts AS f ON (f.task_id, f.pull_number) = (i.task_id, i.pull_number)
+     CROSS JOIN LATERAL bridge_issue_cost(i.ghost, i.task_id, i.job_id) AS total
+     WHERE i.pull_number IS NOT NULL AND i.state = 'ended'
+     GROUP BY 1, 2
+)
+INSERT INTO bridge_counted_pulls AS c
+SELECT p.* FROM pulls AS p LEFT JOIN bridge_counted_pulls AS known USING (repository, number)
+ WHERE known.cost IS NULL OR p.cost > known.cost OR p.was_merged > known.was_merged OR p.was_closed > known.was_closed
+ ORDER BY p.repository, p.number
+ON CONFLICT (repository, number) DO UPDATE
+   SET was_merged = c.was_merged OR excluded.was_merged, was_closed = c.was_closed OR excluded.was_closed,
+       cost = greatest(c.cost, excluded.cost);
+
+-- name: pull_totals
+SELECT ghost, model, event, count(*) FILTER (WHERE has_happened) AS pulls,
+       coalesce(sum(cost::numeric) FILTER (WHERE has_happened), 0)::float8 AS cost
+  FROM bridge_counted_pulls,
+       LATERAL (VALUES ('opened', true), ('merged', was_merged), ('closed', was_closed)) AS events (event, has_happened)
+ GROUP BY 1, 2, 3;

@@ -6,6 +6,7 @@ statements that filter, page and count it are in sql/listing.sql, for SQLite.
 
 import contextlib
 import json
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
@@ -24,6 +25,7 @@ ROW_MAX: Final = 2**63 - 1
 FAILURE_SHOWN_MS: Final = 24 * 3_600_000  # for a failure that no command resolves
 STALLED_MS: Final = 60_000  # without progress in a step that takes a moment
 OVERDUE_MS: Final = 65 * 60_000  # without activity. Also in the alerts
+_NUMBER: Final = re.compile(r"(?i)(?:issue|pull request|pull|pr)?[ :]*#?([0-9]{1,9})")
 
 
 class State(StrEnum):
@@ -45,6 +47,26 @@ class State(StrEnum):
 OPEN: Final = frozenset({State.QUEUED, State.RUNNING, State.QUESTION, State.STUCK, State.HELD})
 
 
+class IssueStatus(TypedDict):
+    """An issue task's state, as `!issues` reports it."""
+
+    task_id: str
+    number: int
+    state: str
+    section: str
+    label: str  # the two in a word or two, for people
+    text: str
+    remedy: str | None  # for the operator
+    is_current: bool  # false: another attempt speaks for the issue
+    pull_number: int | None
+    pull_url: str | None
+
+
+def format_issue_status(issue: IssueStatus) -> str:
+    label, text = issue["label"], issue["text"]
+    return text if text.startswith(label) else f"{label} ({text})"
+
+
 class Row(TypedDict):
     """One request. `position` is its row number, and `reason` the service's own state or code."""
 
@@ -61,6 +83,7 @@ class Row(TypedDict):
     cost: NotRequired[float | None]  # of its whole task so far; None: nothing was reported
     has_unpriced: NotRequired[bool | None]  # that leaves out calls whose price is unknown
     is_guess: NotRequired[bool | None]  # some calls count at a price that is not their own
+    issue: NotRequired[IssueStatus]  # if the row is an issue task
     sender: str | None
     room: str | None
     agent: str
@@ -99,7 +122,9 @@ class Query:
     without: Sequence[str] = ()  # ledgers that are not to be asked
     # Open requests that a later service cannot work on: tasks, or cowboy's AGENT or AGENT.SOURCE.
     blocked: Sequence[str] = ()
-    dismissed: Sequence[str] = ()  # "ID STATE" of requests that need no attention in that state
+    # Requests that need no attention: "ID STATE" while it has that state, or the id of its task.
+    dismissed: Sequence[str] = ()
+    search: str | None = None  # an id, a part of a name, or the number of an issue or pull request
 
     @classmethod
     def parse(cls, fields: object) -> Self:
@@ -118,6 +143,16 @@ class Query:
             if in_range and 0 < query.limit <= PAGE_MAX + 1:
                 return query
         raise UsageError("the query is invalid", hint="run the same release of every program")
+
+    def as_dict(self) -> dict[str, Any]:
+        """Leave out what is None, because an older daemon refuses a field that it does not know."""
+        return {name: value for name, value in asdict(self).items() if value is not None}
+
+    @property
+    def number(self) -> int | None:
+        """The number of an issue or a pull request, if `search` is one."""
+        match = _NUMBER.fullmatch(self.search or "")
+        return int(match[1]) if match else None
 
     @property
     def only_open(self) -> bool:
@@ -142,6 +177,7 @@ async def read_requests(
     values: dict[str, object] = {
         **asdict(query),
         "first": first,
+        "number": query.number,
         "before": ROW_MAX,
         "held": json.dumps(query.held),
         "skip": json.dumps(query.skip),

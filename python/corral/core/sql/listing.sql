@@ -1,10 +1,14 @@
 -- A query is a service's `requests`, then `matching`, then one of the other statements.
 
 -- name: matching
-, flagged AS (
+, dismissed AS (
+  SELECT value FROM json_each(:dismissed)
+), flagged AS (
   SELECT *, (state IN ('stuck', 'held')
              OR state IN ('failed', 'unknown') AND at_ms >= :failed_since_ms)
-            AND id || ' ' || state NOT IN (SELECT value FROM json_each(:dismissed)) AS attention
+            AND id || ' ' || state NOT IN dismissed
+            AND (task_id IS NULL OR CAST(task_id AS TEXT) NOT IN dismissed
+                                AND task_id || ' ' || state NOT IN dismissed) AS attention
   FROM requests
 ), matching AS (
   SELECT * FROM flagged
@@ -12,9 +16,14 @@
     AND (attention OR NOT :attention)
     AND (:state IS NULL OR state = :state)
     AND (:origin IS NULL OR origin = :origin)
-    AND (:agent IS NULL OR agent = :agent)
+    AND (:agent IS NULL OR lower(agent) IN (lower(:agent), lower(ltrim(:agent, '@'))))
     AND (:sender IS NULL OR CAST(sender AS TEXT) = :sender)
     AND (:room IS NULL OR CAST(room AS TEXT) = :room)
+    -- Only the bridge knows issues and pull requests.
+    AND (:search IS NULL OR :search IN (id, CAST(task_id AS TEXT))
+         OR :number IS NULL AND instr(
+           lower(printf('%s	%s	%s	%s	%s	%s', agent, sender, room, origin, state, reason)),
+           lower(:search)))
 )
 
 -- name: page

@@ -1,6 +1,5 @@
 """The `cowboy turns` commands: list, show, release, abandon and cancel."""
 
-from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -26,7 +25,7 @@ LISTING_TIMEOUT_S: Final = 5.0
 def list_requests(query: Query) -> dict[str, Any]:
     """List every agent's turns for `corral messages`. A daemon that fails has an `error`."""
     ledgers: dict[str, Any] = {}
-    request = {"op": "requests", "query": asdict(query)}
+    request = {"op": "requests", "query": query.as_dict()}
     for agent in settings_of_host().agents():
         name = f"cowboy {agent}"
         if name in query.without:

@@ -1,10 +1,14 @@
 // The console's page. Every value from the server enters the page as a text node, through `h`.
-const REFRESH_MS = 5000;
+const REFRESH_MS = 4000;
+const STALE_MS = 12000; // since a part's last response
+const NO_DATA = "No current data";
 const ATTENTION_SHOWN = 5;
 const TONES = {
   queued: "open", running: "open", question: "open", stuck: "warn", held: "warn", answered: "ok",
   failed: "bad", unknown: "unknown", refused: "plain", cancelled: "plain", skipped: "plain",
 };
+// By an issue task's section in `!issues`. Any other is plain.
+const ISSUE_TONES = { needs_you: "warn", ready: "ok", running: "open", later: "open" };
 const ORIGINS = ["matrix", "schedule", "webhook", "issue", "pull", "late", "a2a", "redis", "tamq"];
 const SERIES = {
   ok: "Answered", plain: "Refused or cancelled", open: "In progress", warn: "Stuck or held",
@@ -36,28 +40,40 @@ function h(name, attributes, ...children) {
 }
 
 // Replace a part only if it changed, and keep the selection, the focus and what is unfolded.
+// Return false if a selection has kept it outdated.
 function show(id, ...children) {
   const part = document.getElementById(id), next = h("div", {}, children);
-  const selection = getSelection();
-  if (!selection.isCollapsed && part.contains(selection.anchorNode)) return;
   const twin = (old) => next.querySelector(`[data-key="${CSS.escape(old.dataset.key)}"]`);
   for (const old of part.querySelectorAll("summary")) {
     twin(old)?.parentNode.toggleAttribute("open", old.parentNode.open);
   }
-  if (part.innerHTML === next.innerHTML) return;
+  if (part.innerHTML === next.innerHTML) return true;
+  const selection = getSelection();
+  if (!selection.isCollapsed && part.contains(selection.anchorNode)) return false;
   const focused = part.contains(document.activeElement) && twin(document.activeElement);
   part.replaceChildren(...next.childNodes);
   if (focused) focused.focus({ preventScroll: true });
+  return true;
+}
+
+function setText(element, text) {
+  if (element.textContent !== text) element.textContent = text;
 }
 
 const link = (view, params, text) => {
   const href = `#${view}?${new URLSearchParams(params)}`;
   return h("a", { href, "data-key": href }, text);
 };
-const empty = (text) => h("div.card.soft", {}, text);
+// A `.claim` says how things are now, so it is withdrawn when its part is stale.
+const empty = (text) => h("div.card.soft.claim", {}, text);
 const figures = (pairs) =>
   h("dl.figures", {}, pairs.map(([name, value]) => value != null && h("div", {}, h("dt", {}, name), h("dd", {}, value))));
-const badge = (state) => h(`span.state.${TONES[state]}`, {}, state === "unknown" ? "outcome unknown" : state);
+// Only the operator learns that an issue task's job is stuck or held, so that comes first.
+const issueOf = (m) => (["stuck", "held"].includes(m.state) ? null : m.issue);
+const toneOf = (m) => (issueOf(m) ? (m.issue.is_current && ISSUE_TONES[m.issue.section]) || "plain" : TONES[m.state]);
+const badge = (m) => h(`span.state.${toneOf(m)}`, {}, issueOf(m)?.label ?? (m.state === "unknown" ? "outcome unknown" : m.state));
+const pullLink = ({ pull_number: number, pull_url: href }) =>
+  href ? h("a.pull", { href, rel: "noreferrer", "data-key": href }, `pull request ${number}`) : number && `pull request ${number}`;
 const unavailable = (data) =>
   Object.entries(data.unavailable).map(([name, error]) => h("p.note.warn", {}, `${SERVICES[name] ?? name} is unavailable. `, h("small", {}, error)));
 const qualify = (text, data) => `${text}${Object.keys(data.unavailable).length ? " in the services that responded" : ""}.`;
@@ -85,13 +101,21 @@ function formatTime(time, precision = { second: "2-digit" }) {
 
 // ---- lists of requests
 
+// An issue task's words name its pull request, and that name becomes the link.
+function describeIssue(issue) {
+  const [before, ...after] = issue.text.split(`pull request ${issue.pull_number}`);
+  if (after.length) return [before, pullLink(issue), after.join(`pull request ${issue.pull_number}`)];
+  return issue.pull_number ? [issue.text, "; ", pullLink(issue)] : issue.text;
+}
+
 const describeReason = (m) =>
-  m.cause ? h("small", {}, m.cause) : ![m.reason, "answered", "question", "held"].includes(m.state) && h("small", {}, m.reason);
+  m.issue ? m.issue.text !== issueOf(m)?.label && h("small", {}, describeIssue(m.issue))
+  : m.cause ? h("small", {}, m.cause) : ![m.reason, "answered", "question", "held"].includes(m.state) && h("small", {}, m.reason);
 const room = (name, id) => (name ? h("span", { title: id }, name) : id);
 
 function requestTable(messages, last = { Duration: (m) => formatDuration(m.duration_s) }) {
   return table("table.requests", {
-    State: (m) => [link("message", { id: m.id }, badge(m.state)), describeReason(m)],
+    State: (m) => [link("message", { id: m.issue?.task_id ?? m.id }, badge(m)), describeReason(m)],
     Time: (m) => formatTime(m.time),
     Agent: (m) => m.agent,
     Origin: (m) => [m.origin, h("small", {}, m.origin_name)],
@@ -112,7 +136,7 @@ function healthCard(service, lines) {
     h("b", {}, line.what), " ", line.text, line.level !== "ok" && line.hint && h("small", {}, line.hint));
   // The key has the level, so that a card unfolds when its service becomes unhealthy.
   return h("details.card", level === "bad" ? { open: "" } : {},
-    h("summary", { "data-key": service + (level === "bad") }, h("b", {}, SERVICES[service]), h(`span.state.${level}`, {}, word)),
+    h("summary", { "data-key": service + (level === "bad") }, h("b", {}, SERVICES[service]), h(`span.state.claim.${level}`, {}, word)),
     h("ul", {}, problems.map(item), lines.filter((line) => line.level === "ok").map(item)));
 }
 
@@ -156,45 +180,54 @@ function chart({ buckets, bucket_s, total }) {
     h("div.caption.legend", {}, tones.map(([tone, n]) => h(`span.key.${tone}`, {}, `${SERIES[tone]} ${n.toLocaleString()}`))));
 }
 
+// Either may be null. A problem is reported without the other, but all is well only with both.
 function describeVerdict(status, attention) {
-  const failing = new Set(status.lines.filter((line) => line.level === "bad").map((line) => line.service));
-  const parts = [
+  const failing = new Set(status?.lines.filter((line) => line.level === "bad").map((line) => line.service));
+  const problems = [
     failing.size && `${count(failing.size, "service")} ${failing.size === 1 ? "is" : "are"} unhealthy`,
-    attention.total && `${count(attention.total, "request")} ${attention.total === 1 ? "needs" : "need"} attention`,
-  ];
+    attention?.total && `${count(attention.total, "request")} ${attention.total === 1 ? "needs" : "need"} attention`,
+  ].filter(Boolean).join(", and ");
+  if (problems || !status || !attention) return problems || null;
   const calm = status.lines.every((line) => line.level === "ok") && !Object.keys(attention.unavailable).length;
-  return parts.filter(Boolean).join(", and ") || (calm ? "All is well" : "Running, with warnings");
+  return calm ? "All is well" : "Running, with warnings";
 }
 
-async function overview(params, load) {
+function showVerdict() {
+  const [status, attention] = ["health", "attention"].map((id) => parts.get(id));
+  if (!status) return;
+  const known = (part) => (isCurrent(part) ? part.data : null);
+  const verdict = describeVerdict(known(status), known(attention));
+  const isLoading = [status, attention].some((part) => !part.data && isCurrent(part));
+  setText($("#verdict"), verdict ?? (isLoading ? "Loading…" : NO_DATA));
+  $("#verdict").classList.toggle("soft", !verdict);
+  const mark = known(attention)?.total || (known(status)?.healthy === false && "!");
+  document.title = mark ? `(${mark}) Corral` : verdict || isLoading || document.hidden ? "Corral" : "(?) Corral";
+}
+
+function overview(params) {
   const span = params.get("span") ?? "24h";
   markCurrent("#overview nav a", `#overview?span=${span}`);
-  const [attention, status] = await Promise.all([
-    load("attention", "messages", { attention: 1, limit: ATTENTION_SHOWN }, (data) => [
-      unavailable(data),
-      data.total ? requestTable(data.messages) : empty(qualify("Nothing is unknown, failed, stuck or held", data)),
-      data.cursor && h("p.more", {}, link("messages", { attention: 1 }, `Show all ${data.total.toLocaleString()}`)),
-    ]),
-    load("health", "status", {}, ({ lines }) => Object.keys(SERVICES).map((service) => {
-      const own = lines.filter((line) => line.service === service);
-      return own.length > 0 && healthCard(service, own);
-    })),
+  watch("health", "status", {}, ({ lines }) => Object.keys(SERVICES).map((service) => {
+    const own = lines.filter((line) => line.service === service);
+    return own.length > 0 && healthCard(service, own);
+  }));
+  watch("attention", "messages", { attention: 1, limit: ATTENTION_SHOWN }, (data) => [
+    unavailable(data),
+    data.total ? requestTable(data.messages) : empty(qualify("Nothing needs attention", data)),
+    data.cursor && h("p.more", {}, link("messages", { attention: 1 }, `Show all ${data.total.toLocaleString()}`)),
   ]);
-  if (!attention || !status) return;
-  show("verdict", describeVerdict(status, attention));
-  document.title = attention.total || !status.healthy ? `(${attention.total || "!"}) Corral` : "Corral";
-  await load("activity", "activity", { span }, (data) => [
+  watch("activity", "activity", { span }, (data) => [
     chart(data),
     Object.keys(data.unavailable).length > 0 && h("p.soft", {}, `Not counted: ${Object.keys(data.unavailable).map((name) => SERVICES[name] ?? name).join(", ")}.`),
   ]);
-  await load("questions", "messages", { state: "question", limit: 10 }, (data) => [
+  watch("questions", "messages", { state: "question", limit: 10 }, (data) => [
     data.messages.length ? requestTable(data.messages, {
       "Waits for": (m) => [m.answerer, m.expires && h("small", {}, `until ${formatTime(m.expires, {})}`)],
     })
       : empty(qualify("No agent is waiting for an answer", data)),
     data.cursor && h("p.more", {}, link("messages", { state: "question" }, "Show all")),
   ]);
-  await load("tables", "tables", {}, (data) => Object.entries(data).map(([name, part]) => bridgeTable(TABLES[name], part)));
+  watch("tables", "tables", {}, (data) => Object.entries(data).map(([name, part]) => bridgeTable(TABLES[name], part)));
 }
 
 // ---- schedules, webhooks and budgets
@@ -251,9 +284,9 @@ function bridgeTable({ title, none, all, columns }, { rows, more, error }) {
 
 // ---- messages
 
-function messages(params, load) {
+function messages(params) {
   const { cursor, ...filters } = Object.fromEntries(params);
-  return load("list", "messages", params, (data) => [
+  watch("list", "messages", params, (data) => [
     unavailable(data),
     data.messages.length ? requestTable(data.messages) : empty(qualify(params.size ? "No request matches" : "No requests yet", data)),
     h("p.more", {},
@@ -279,14 +312,14 @@ function step(hop, tone) {
     hop.state && h("span", {}, ["job", "task", "turn"].includes(hop.kind) && h("span.soft", {}, "now "), hop.state));
 }
 
-function message(params, load) {
-  return load("timeline", "timeline", params, ({ message: m, steps, gap, causes, next, dismiss, facts, ...data }) => {
-    const tone = TONES[m?.state] ?? "plain";
+function message(params) {
+  watch("timeline", "timeline", params, ({ message: m, steps, gap, causes, next, dismiss, facts, ...data }) => {
+    const tone = m ? toneOf(m) : "plain";
     const card = (title, ...children) => h("section.card", {}, h("h2", {}, title), children);
     return [
       unavailable(data),
       m && h("div.card", {}, figures([
-        ["State", badge(m.state)], ["Agent", m.agent], ["Origin", [m.origin, " ", m.origin_name]], ["Received", formatTime(m.time)],
+        ["State", [badge(m), m.issue && h("div", {}, describeReason(m))]], ["Agent", m.agent], ["Origin", [m.origin, " ", m.origin_name]], ["Received", formatTime(m.time)],
         [m.open ? "Open for" : "Took", formatDuration(m.duration_s)], ["Sender", m.sender], ["Room", room(m.room_name, m.room)],
         ...(m.cost_text ? [["Task's cost", m.cost_text]] : []),
       ])),
@@ -297,11 +330,11 @@ function message(params, load) {
             next.page && h("p.soft", {}, "In the manual: ", h("code", {}, next.page)),
             dismiss && [h("p.soft", {}, "To remove it from the requests that need attention:"), command(dismiss)]),
           h("details.card", {}, h("summary", { "data-key": "ids" }, "Ids"),
-            [...steps, { kind: "Room", id: m?.room }].map((hop) =>
+            [...steps, { kind: "Issue task", id: m?.issue?.task_id }, { kind: "Room", id: m?.room }].map((hop) =>
               hop.id && h("p", {}, h("small", {}, STEPS[hop.kind] ?? hop.kind), " ", h("code", {}, hop.id)))),
-          h("details.card", {}, h("summary", { "data-key": "facts" }, "What each service recorded"),
+          facts.length > 0 && h("details.card", {}, h("summary", { "data-key": "facts" }, "What each service recorded"),
             facts.map((fact) => h("p", {}, h("small", {}, SERVICES[fact.service]), " ", fact.text)))),
-        card("Timeline", h("ol.steps", {},
+        steps.length > 0 && card("Timeline", h("ol.steps", {},
           steps.map((hop) => step(hop, hop.kind === "end" && tone !== "open" ? tone : "plain")),
           gap && h(`li.gap.${tone}`, {}, h("span", {}, gap))))),
     ];
@@ -311,7 +344,7 @@ function message(params, load) {
 // ---- routing and refreshing
 
 const VIEWS = { overview, messages, message };
-let visit = 0, timer;
+let parts = new Map(); // of the current view, by their element's id
 
 function markCurrent(selector, href) {
   for (const a of document.querySelectorAll(selector)) a.ariaCurrent = a.hash === href ? "true" : null;
@@ -322,32 +355,60 @@ function parseRoute() {
   return [Object.hasOwn(VIEWS, name) ? name : "overview", new URLSearchParams(query)];
 }
 
-async function refresh() {
-  clearTimeout(timer);
-  if (document.hidden) return;
-  const [name, params] = parseRoute(), current = ++visit;
-  // Fetch one part and show it, unless the operator has moved on.
-  async function load(id, path, query, render) {
-    const headers = { Authorization: `Bearer ${token}` };
-    const response = await fetch(`api/${path}?${new URLSearchParams(query)}`, { headers });
-    if (response.status === 401) throw new Error("The console was restarted. Open the new link that it printed.");
-    const data = await response.json().catch(() => ({ error: { message: `HTTP ${response.status}` } }));
-    if (current !== visit) return null;
-    show(id, response.ok ? render(data) : h("p.note.bad", { role: "alert" }, data.error.message, " ", h("small", {}, data.error.hint)));
-    return response.ok ? data : null;
+const request = (path, query) =>
+  fetch(`api/${path}?${new URLSearchParams(query)}`, { headers: { Authorization: `Bearer ${token}` } });
+
+// Keep one part up to date until the operator moves on. Each has its own pace, so a slow one delays no other.
+async function watch(id, path, query, render) {
+  const element = document.getElementById(id);
+  const part = { data: null, problem: "", answeredAt: Date.now(), isShown: false };
+  parts.set(id, part);
+  while (parts.get(id) === part) {
+    try {
+      const response = await request(path, query);
+      if (response.status === 401) throw new Error("The console was restarted. Open the new link that it printed.");
+      const data = await response.json().catch(() => ({ error: { message: `HTTP ${response.status}` } }));
+      if (parts.get(id) !== part) return;
+      const alert = () => h("p.note.bad", { role: "alert" }, data.error.message, " ", h("small", {}, data.error.hint));
+      const isShown = show(id, data.error ? alert() : render(data));
+      Object.assign(part, { data: data.error ? null : data, isRefused: !!data.error, problem: "", answeredAt: Date.now(), isShown });
+      if (isShown) element.dataset.updated = formatTime(part.answeredAt);
+    } catch (error) {
+      part.problem = error instanceof TypeError ? "The console is not responding. Retrying…" : error.message;
+      console.error(error);
+    }
+    showFreshness();
+    await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
+    if (document.hidden) return;
   }
-  let problem = "";
-  try {
-    await VIEWS[name](params, load);
-  } catch (error) {
-    problem = error instanceof TypeError ? "The console is not responding. Retrying…" : error.message;
-    console.error(error);
+}
+
+const isOverdue = (part) => Date.now() - part.answeredAt > STALE_MS;
+const isCurrent = (part) => !part.problem && !part.isRefused && !isOverdue(part);
+
+// This runs on a timer too, because a frozen server causes no event.
+function showFreshness() {
+  for (const [id, part] of parts) {
+    const element = document.getElementById(id);
+    const isStale = "updated" in element.dataset && (!part.isShown || !!part.problem || isOverdue(part));
+    element.classList.toggle("stale", isStale);
+    for (const claim of isStale ? element.querySelectorAll(".claim") : []) setText(claim, NO_DATA);
   }
-  if (current !== visit) return;
-  show("offline", problem);
+  const all = [...parts.values()];
+  const problem = all.find((part) => part.problem)?.problem ?? (all.every(isOverdue) ? "No response yet. Waiting…" : "");
+  setText($("#offline"), problem);
   $("#offline").hidden = !problem;
-  if (!problem) show("updated", h("span", {}, "Updated "), formatTime(Date.now()));
-  timer = setTimeout(refresh, REFRESH_MS);
+  if (all.every((part) => part.isShown)) {
+    show("updated", h("span", {}, "Updated "), formatTime(Math.min(...all.map((part) => part.answeredAt))));
+  }
+  showVerdict();
+}
+
+function refresh() {
+  const [name, params] = parseRoute();
+  parts = new Map();
+  VIEWS[name](params);
+  showFreshness();
 }
 
 function navigate(event) {
@@ -358,7 +419,11 @@ function navigate(event) {
     if (field.type === "checkbox") field.checked = params.has(field.name);
     else field.value = params.get(field.name) ?? "";
   }
-  if (name === "message") $("#timeline").replaceChildren(empty("Loading…"));
+  $("#find").any_id.value = params.get("search") ?? "";
+  if (name === "message") {
+    $("#timeline").replaceChildren(empty("Loading…"));
+    delete $("#timeline").dataset.updated;
+  }
   if (event && (entered || $("#list").contains(document.activeElement))) {
     $(`#${name} h1`).focus();
     scrollTo(0, 0);
@@ -374,10 +439,16 @@ filters.onsubmit = filters.onchange = (event) => {
   const given = [...new FormData(filters)].map(([name, value]) => [name, value.trim()]);
   location.hash = `messages?${new URLSearchParams(given.filter(([, value]) => value))}`;
 };
-$("#find").onsubmit = (event) => {
+// A name or a number finds a list. An id, of which the list has only some, leads to its message.
+$("#find").onsubmit = async (event) => {
   event.preventDefault();
-  location.hash = `message?${new URLSearchParams({ id: new FormData(event.target).get("any_id").trim() })}`;
+  const text = new FormData(event.target).get("any_id").trim();
+  const read = (path, query) => request(path, query).then((response) => response.json()).catch(() => ({}));
+  const [first] = (await read("messages", { search: text, limit: 1 })).messages ?? [];
+  const isId = first ? [first.id, first.event_id, first.task_id].includes(text) : (await read("timeline", { id: text })).steps;
+  location.hash = isId ? `message?${new URLSearchParams({ id: text })}` : `messages?${new URLSearchParams({ search: text })}`;
 };
 addEventListener("hashchange", navigate);
-document.addEventListener("visibilitychange", refresh);
+document.addEventListener("visibilitychange", () => document.hidden || refresh());
+setInterval(showFreshness, 1000);
 navigate();

@@ -1,6 +1,5 @@
 """The command `tamq status`, and the list of messages for `corral messages`."""
 
-from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -42,5 +41,5 @@ def count_messages(target: Target) -> dict[str, int]:
 
 def list_requests(query: Query) -> dict[str, Any]:
     target = Target.of(click.get_current_context())
-    response = target.ask({"op": "requests", "query": asdict(query)})
+    response = target.ask({"op": "requests", "query": query.as_dict()})
     return {"ledgers": {"tamq": response["found"]}}

@@ -300,17 +300,14 @@ async def test_the_listings_know_tasks_by_their_issue(chat, runner):
     assert "- Issue 1: stopping" in await runner.ask("!issues")
     assert "Issue tasks that wait: 2." in status
     found = await listing.list_requests(chat.ledger, Query(now_ms=0, origin="issue"))
-    (row,) = found["ledgers"][listing.LEDGER]["rows"]
-    assert (row["origin_name"], row["sender"]) == ("1", ALICE)
-    (waiting,) = found["ledgers"][listing.BACKLOG]["rows"]
-    assert (waiting["origin_name"], waiting["state"]) == ("2", "queued")
-    for filters in ({"state": "running"}, {"sender": BOB}, {"before": {listing.BACKLOG: 0}}):
-        found = await listing.list_requests(chat.ledger, Query(now_ms=0, **filters))
-        assert listing.BACKLOG not in found["ledgers"]
+    assert found["ledgers"][listing.LEDGER]["rows"] == []
+    rows = {row["origin_name"]: row for row in found["ledgers"][listing.BACKLOG]["rows"]}
+    row, waiting = rows["1"], rows["2"]
+    assert (row["sender"], row["issue"]["text"], waiting["state"]) == (ALICE, "stopping", "queued")
     for any_id in ("issue:2", waiting["id"]):
-        explained = await listing.explain_waiting_task(chat.ledger, any_id)
+        explained = await listing.explain_jobless_task(chat.ledger, any_id)
         assert explained.message == "scout's task for issue 2 waits for its turn"
-    assert await listing.explain_waiting_task(chat.ledger, "issue:1") is None
+    assert await listing.explain_jobless_task(chat.ledger, "issue:1") is None
     assert await admin.find_job(chat.ledger, "issue:1") == row["id"]
     task_id = await chat.ledger.fetchval("SELECT task_id FROM bridge_issues WHERE number = 1")
     assert await admin.find_job(chat.ledger, task_id) == row["id"]

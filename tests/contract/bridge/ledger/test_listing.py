@@ -97,3 +97,13 @@ async def test_status_counts_every_open_job_and_writes_nothing(target, sql):
     assert {finding.code for finding in findings} == {
         "ok", "not_serving", "worker_dead", "homeserver_unreachable", "agent_unreachable",
     }  # fmt: skip
+
+
+async def test_names_are_found_as_they_are_shown(target, sql):
+    await admit(target, mention("named", room="!a"), mention("other", room="!b"))
+    await sql.execute("INSERT INTO bridge_room_names (room_id, name) VALUES ('!a', 'Shop 100%')")
+    for filters in ({"room": "Shop 100%"}, {"room": "shop 100%"}, {"search": "OP 100%"}):
+        assert list(await states(target, **filters)) == ["named"]
+    assert list(await states(target, search="!B")) == ["other"]
+    assert len(await states(target, agent="@Scout:example.org")) == 2
+    assert await states(target, search="%_") == await states(target, search="100") == {}

@@ -190,13 +190,16 @@ async def test_a_task_that_waits_for_a_blocker(chat, backlog, roll_back):
     assert list_started(await roll_back()) == [1]
 
 
-@kind("bridge/issue_facts")
+@kind("bridge/issue_facts", "bridge/counted_pulls")
 async def test_a_waiting_task_with_the_forges_facts(chat, backlog, roll_back):
     chat.agent.card_answer = ports.Unreachable("offline")
     await chat.start(**SETTINGS)
     await backlog.accept(1)
     await chat.ledger.execute(
         "INSERT INTO bridge_issue_facts SELECT task_id, 'p' FROM bridge_issues"
+    )
+    await chat.ledger.execute(
+        "INSERT INTO bridge_counted_pulls VALUES ('r', 9, 'scout', '', true, false, 1)"
     )
     assert list_started(await roll_back()) == [1]
 

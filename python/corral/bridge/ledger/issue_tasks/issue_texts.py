@@ -26,7 +26,7 @@ _AFTER_PAUSE: Final = (
     "A daily budget has paused your work, and a command may have been cut off. Check what your "
     "last commands have done before you rely on them or run them again."
 )
-_URL: Final = re.compile(r"https?://[A-Za-z0-9._~:/%+=-]+")
+URL: Final = re.compile(r"https?://[A-Za-z0-9._~:/%+=-]+")
 
 # Each completes "It did not start, because …".
 _OBSTACLES: Final[Mapping[str, str]] = {
@@ -109,7 +109,7 @@ def describe_outcome(task: IssueTask) -> str:
             ending if reason in (Ending.STOPPED, Ending.DROPPED) else f"no pull request: {ending}"
         )
     name = f"pull request {task.pull_number}"
-    if _URL.fullmatch(task.pull_url or ""):
+    if URL.fullmatch(task.pull_url or ""):
         name = f"[{name}]({task.pull_url})"
     if reason == Reason.ANSWERED:
         return name

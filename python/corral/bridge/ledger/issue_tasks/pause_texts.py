@@ -26,7 +26,7 @@ CAUSES: Final[Mapping[str, str]] = {
     PauseCause.CREDIT: "the model's account has no credit or quota left",
     PauseCause.KEY: "the model's server refuses the agent's key or login",
 }
-_REMEDIES: Final[Mapping[str, str]] = {
+REMEDIES: Final[Mapping[str, str]] = {
     PauseCause.TOKEN: "The operator must replace the token, or give it access.",
     PauseCause.CLONES_HELD: "The operator can run `corral clones`, or raise `checkouts_max`.",
     PauseCause.DISK: "The operator must free some space.",
@@ -43,7 +43,7 @@ def format_notice(
     sentences = [f"Your issue tasks{scope} wait, because {CAUSES[pause.cause]}.", pause.detail]
     if pause.resets_at:
         sentences.append(f"That ends on {format_time(pause.resets_at, time_zone)}.")
-    sentences += [_describe_holders(holders, reader), _REMEDIES.get(pause.cause, "")]
+    sentences += [_describe_holders(holders, reader), REMEDIES.get(pause.cause, "")]
     outlook = "I keep trying for up to a week, and they start once that has passed."
     if pause.cause.needs_person:
         outlook = "I keep trying for up to a week, and they start once that is fixed."

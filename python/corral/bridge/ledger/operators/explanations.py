@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from corral.bridge import wait_causes
 from corral.bridge.domain import ControlKind, ControlState, Origin, Reason, State
+from corral.core.diagnosis.listing import format_issue_status
 
 OPERATOR: Final = "operator"
 _ANSWER_STATES: Final = {
@@ -24,6 +25,10 @@ def explain_job(row: Row) -> list[str]:
     lines = [f"Job {row['job_id']}, for {row['ghost']} in {row['room_id']}: {row['state']}."]
     if row.get("issue"):
         lines.append(f"It belongs to the task for issue {row['issue']}.")
+        if status := row.get("issue_status"):
+            lines.append(f"That task now: {format_issue_status(status)}.")
+            if status["pull_url"]:
+                lines.append(f"Its pull request is {status['pull_url']}")
     elif row.get("origin", Origin.MESSAGE) != Origin.MESSAGE:
         lines.append(f"No message started it: it is {row['event_id']}.")
     if row.get("merged"):

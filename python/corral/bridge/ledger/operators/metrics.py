@@ -9,6 +9,7 @@ from typing import Final
 from corral.bridge.budgets import MEASURES, Budgets, Scope
 from corral.bridge.domain import OPEN, Reason, State
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.operators.issue_rows import judge_tasks
 from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.ledger.spending import costs
 from corral.bridge.ledger.spending.budgets import list_budgets
@@ -73,6 +74,13 @@ class JobMetrics:
             "queue_full", "Mentions rejected by a full queue", ["reason"]
         )
         self._late = metrics.counter("late_outputs", "Tasks that an agent started", ["result"])
+        self._issues = metrics.gauge("issues", "Issues, by their task's state", ["agent", "state"])
+        labels = ["agent", "model", "event"]
+        self._pull_counters = {
+            "pulls": metrics.counter("pull_requests", "Pull requests of issue tasks", labels),
+            "cost": metrics.counter("pull_request_cost", "What their tasks have cost", labels),
+        }
+        self._exported: dict[tuple[str, ...], float] = {}  # by column and labels
         self._late.labels("skipped")
         for reason in FULL:  # export zeros, or Prometheus would miss the first increase
             self._denied.labels(reason.value)
@@ -115,6 +123,25 @@ class JobMetrics:
         await self._refresh_costs(ledger)
         if self._budgets.limit(*Scope):
             await self._refresh_budgets(ledger)
+        await self._refresh_issues(ledger)
+        await self._refresh_pulls(ledger)
+
+    async def _refresh_issues(self, ledger: Ledger) -> None:
+        tasks = await judge_tasks(ledger)
+        self._issues.clear()
+        for one in tasks:
+            if one.is_current:
+                self._issues.labels(one.facts.task.ghost, one.status.state.value).inc()
+
+    async def _refresh_pulls(self, ledger: Ledger) -> None:
+        """Raise the counters to the ledger's totals."""
+        await ledger.execute(SQL["count_pulls"])
+        for row in await ledger.fetch(SQL["pull_totals"]):
+            labels = (row["ghost"], row["model"], row["event"])
+            for column, counter in self._pull_counters.items():
+                exported = self._exported.get((column, *labels), 0.0)
+                counter.labels(*labels).inc(max(row[column] - exported, 0))
+                self._exported[column, *labels] = max(row[column], exported)
 
     async def _refresh_costs(self, ledger: Ledger) -> None:
         midnight, _ = self._budgets.day_of(datetime.now(UTC))
