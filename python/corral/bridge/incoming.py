@@ -291,6 +291,7 @@ class RoomNotice:
     refers_to: str | None = None  # the event that a bare `!now` or a task's stop replies to
     body: str | None = None  # its Markdown, which must not repeat anybody's text
     any_agent: bool = False  # its message named none of the room's several agents
+    selection: str = ""  # of `!issues`: "all", or issues' numbers
 
     @classmethod
     def in_reply(cls, kind: str, message: Mention) -> RoomNotice:

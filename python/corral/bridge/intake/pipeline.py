@@ -253,6 +253,8 @@ async def _resolve_command(
     if intent.command is commands.ISSUE:
         return _resolve_issue(facts, request)
     if intent.command is commands.ISSUES and (argument := facts.typed.parsed.calls[0].argument):
+        if selection := issue_arguments.parse_selection(argument):
+            return replace(RoomNotice.in_reply(intent.command.name, request), selection=selection)
         return typos.make_hint(facts, request.ghost, issue_arguments.offer_command(argument))
     if intent.command is commands.DROP:
         if request.attachments or drop_arguments.parse_command(request.text) is None:

@@ -12,6 +12,7 @@ A task is a row in `ledger.issue_tasks`, and gets a job only when its agent has 
 
 `fallback` moves waiting tasks to another agent. `terms` asks a runner for a chat's model and mode.
 `drops` runs `!drop`.
-`lists` words `!issues`. The job runs like any other, with the additions in `worker.issue_tasks`,
-`worker.issue_setbacks` and `worker.issue_pauses`.
+`lists` words `!issues` and the summary, and `details` words `!issues 12`. They share `rows`.
+The job runs like any other, with the additions in `worker.issue_tasks`, `worker.issue_setbacks` and
+`worker.issue_pauses`.
 """

@@ -61,8 +61,9 @@ _LATE_COMMAND: Final = (
 )
 _NOT_A_LIST: Final = (
     "Nothing was started. Did you mean `!issue {numbers}`, which hands issues over? "
-    "`!issues` alone lists the tasks."
+    "To see the tasks, send `!issues`, `!issues all` or `!issues 12`."
 )
+ALL: Final = "all"  # as the argument of `!issues`
 
 _COMMAND: Final = re.compile(rf"\A[^\S\n]*+!issue(?![\w-])[^\S\n]*+{COLON}?", re.IGNORECASE)
 _SYMBOL: Final = "[\u2190-\u21ff\u25a0-\u2775\u2794-\u2bff\U0001f300-\U0001faff\ufe0f]"  # or emoji
@@ -116,14 +117,22 @@ def normalise_command(message: str) -> str:
     return _COMMAND.sub("!issue ", message.lstrip())
 
 
-def offer_command(argument: str) -> str:
-    """Return the reply to an `!issues` with an argument, which never hands anything over."""
+def parse_selection(argument: str) -> str:
+    """Return what an `!issues` asks for: `ALL`, numbers with spaces between, or else nothing."""
+    if argument.strip(" :.!`*_\n").casefold() == ALL:
+        return ALL
     arguments = parse_command(f"!issue {argument}")
-    numbers = "12 15"
-    if isinstance(arguments, Arguments):
-        is_plain = not any(one.repository or text for one, text in arguments.issues.items())
-        numbers = " ".join(str(one.number) for one in arguments.issues) if is_plain else "…"
-    return _NOT_A_LIST.format(numbers=numbers)
+    if isinstance(arguments, str) or any(
+        one.repository or text for one, text in arguments.issues.items()
+    ):
+        return ""
+    return " ".join(str(one.number) for one in arguments.issues)
+
+
+def offer_command(argument: str) -> str:
+    """Return the reply to an `!issues` with any other argument, which hands nothing over."""
+    is_hand_over = isinstance(parse_command(f"!issue {argument}"), Arguments)
+    return _NOT_A_LIST.format(numbers="…" if is_hand_over else "12 15")
 
 
 def restore_links(message: str, links: Iterable[tuple[str, str]]) -> str:

@@ -193,7 +193,7 @@ class IssueCommand:
 
     async def _accept(self, row: Row, arguments: Arguments, findings: _Findings) -> str | None:
         ledger = self.queries.ledger
-        tasks = await ledger.fetch(SQL["list"], row["room_id"], row["sender"])
+        tasks = await ledger.fetch(SQL["list_rooms"], row["sender"])
         rooms = {task["room_id"] for task in tasks}
         home = await list_same_home(self.directory, row["room_id"], rooms)
         async with unprompted.open_locked(ledger) as connection:

@@ -3,14 +3,14 @@
 Each notice is committed with the change that it reports, and its id is derived from that.
 """
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RETRYABLE, Reason
-from corral.bridge.issues import pauses
+from corral.bridge.issues import lists, pauses
 from corral.bridge.issues.chat_notices import add_notice, group_by_chat
-from corral.bridge.ledger.issue_tasks import issue_texts, issues, pause_texts, pull_checks
+from corral.bridge.ledger.issue_tasks import issue_texts, issues, overview, pause_texts, pull_checks
 from corral.bridge.ledger.issue_tasks.issue_runs import (
     BUDGET,
     OBSTACLE_PREFIX,
@@ -22,7 +22,6 @@ from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
 from corral.bridge.ledger.issue_tasks.queue_pauses import Setback
 from corral.core import codec
 from corral.core.failures.kinds import Kind
-from corral.core.wire.costs import format_cost
 from corral.core.wire.issues import PauseCause
 
 WAIT_MAX: Final = timedelta(days=7)
@@ -101,13 +100,9 @@ async def _summarise(connection: Connection, ghost: str) -> None:
         if all(task.reason in (Ending.STOPPED, Ending.DROPPED, Ending.WITHDRAWN) for task in tasks):
             continue  # a person has ended them all
         own_rows = [rows[task.task_id] for task in tasks]
-        amount = sum(row["cost"] for row in own_rows)
-        has_unpriced = any(row["has_unpriced"] for row in own_rows)
-        is_guess = any(row["is_guess"] for row in own_rows)
-        cost = ""
-        if amount or has_unpriced:
-            cost = format_cost(amount, has_unpriced=has_unpriced, is_guess=is_guess)
         # A task that is retried is summarised again.
         subject = f"summary {tasks[0].task_id} {own_rows[0]['ended_at']}"
-        text = issue_texts.format_summary(tasks, cost)
+        now = datetime.now(UTC)
+        listed = overview.group_issues(await overview.read_facts(connection, tasks), now)
+        text = lists.format_summary(listed, now)
         await add_notice(connection, tasks, subject, text, rings=True)

@@ -111,6 +111,7 @@ async def _accept(
         owner=chat.owner,
         room_id=chat.room_id,
         plain=chat.plain,
+        title=event.title,
         by_label=True,
         model=chat.model,
         handed_over_s=event.handed_over_s,

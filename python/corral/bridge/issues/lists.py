@@ -1,128 +1,223 @@
-"""The Markdown of `!issues`, and what `!status` says about issue tasks. No I/O."""
+"""The Markdown of `!issues`, of a backlog's summary, and of `!status` on issue tasks. No I/O."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+import itertools
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
-from enum import IntEnum, auto
 from typing import Final
 
-from corral.bridge.domain import Reason
-from corral.bridge.ledger.issue_tasks import issue_texts
-from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask, IssueTaskState
-from corral.core.text import fit_code_span, join_paragraphs
-from corral.core.wire.costs import format_cost
-from corral.core.wire.issues import Obstacle
+from corral.bridge.issues import rows
+from corral.bridge.ledger.issue_tasks.issues import IssueTask, IssueTaskState
+from corral.bridge.ledger.issue_tasks.overview import Issue
+from corral.bridge.ledger.issue_tasks.states import Section, State, add_costs
+from corral.core.text import join_paragraphs
+from corral.core.wire.pulls import OrderResult, Place, Standing
 
-LINES_MAX: Final = 100
-NUMBERS_MAX: Final = 50  # in the line of the tasks that wait
 NO_TASKS: Final = "No issue tasks in the last week. `!issue 12` starts one."
-# These leave nothing to decide.
-_SETTLED: Final = (
-    Ending.STOPPED,
-    Ending.DROPPED,
-    Ending.WITHDRAWN,
-    Obstacle.CLOSED,
-    Obstacle.UNLABELLED,
-    Obstacle.HAS_PULL,
-)
+ALL_ROWS_MAX: Final = 50  # of `!issues all`, so that it fits in one message; the rest are numbers
+NUMBERS_MAX: Final = 50  # in `!status`
+_ROWS_MAX: Final = {
+    Section.NEEDS_YOU: 10,
+    Section.READY: 10,
+    Section.UNCHECKED: 10,
+    Section.RUNNING: 5,
+    Section.LATER: 5,
+    Section.NO_CHANGE: 5,
+}
+_ROW_NUMBERS_MAX: Final = 8  # in a row for several issues
+_ALL_NUMBERS_MAX: Final = 500
+_ALIKE_MAX: Final = 3  # more tasks that wait for the same share a row
+_PROJECTS_MAX: Final = 3
+_NAME_MAX_CHARS: Final = 40
+_TITLE_MAX_CHARS: Final = 40
+_LINE_MAX_CHARS: Final = 160
+_HEADINGS: Final = {
+    Section.NEEDS_YOU: "Needs you",
+    Section.READY: "Ready",
+    Section.UNCHECKED: "Unchecked",
+    Section.RUNNING: "Running",
+    Section.LATER: "Later",
+    Section.NO_CHANGE: "No change needed",
+    Section.FINISHED: "Finished",
+}
+# Each follows a count.
+_FINISHED: Final = {
+    State.MERGED: "merged",
+    State.REJECTED: "closed unmerged",
+    State.ISSUE_CLOSED: "with a closed issue",
+    State.SKIPPED: "with another pull request",
+    State.STOPPED: "stopped",
+    State.DROPPED: "dropped",
+    State.WITHDRAWN: "withdrawn",
+}
+_FAILS_TOGETHER: Final = (OrderResult.SEARCHING, OrderResult.FAILED, OrderResult.FAILS_ON_BASE)
+
+type _Label = Callable[[IssueTask], str]
 
 
-class Rank(IntEnum):
-    """The order of the list."""
-
-    ASKS = auto()
-    UNFINISHED = auto()
-    RUNNING = auto()
-    WAITING = auto()
-    ENDED = auto()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ListedTask:
-    """A task with what its jobs have reported. Without a report, `cost` is None."""
-
-    task: IssueTask
-    asks: bool
-    cost: float | None
-    has_unpriced: bool
-    is_guess: bool
-
-
-def format_overview(
-    listed: Sequence[ListedTask], names: Mapping[str, str], now: datetime, time_zone: str
+def format_list(
+    issues: Sequence[Issue], names: Mapping[str, str], now: datetime, *, shows_all: bool = False
 ) -> str:
-    """`listed` is in the order of acceptance, and `names` has each agent's display name."""
-    if not listed:
+    """`names` has each agent's display name. Unless it `shows_all`, the list stays short."""
+    if not issues:
         return NO_TASKS
-    latest = {_identify_issue(one.task): one for one in listed}
-    has_several_places = len({(one.task.ghost, one.task.project) for one in listed}) > 1
-    ranked = []
-    for one in listed:
-        task = one.task
-        rank = _rank(one, is_latest=latest[_identify_issue(task)] is one)
-        name = f"Issue {task.number}"
-        if has_several_places:
-            name += f" ({names.get(task.ghost, task.ghost)}, `{fit_code_span(task.project)}`)"
-        ranked.append((rank, f"- {name}: {_describe_task(one, rank, now, time_zone)}"))
-    lines = [line for _, line in sorted(ranked, key=lambda pair: pair[0])]
-    if len(lines) > LINES_MAX:
-        lines[LINES_MAX:] = [f"- and {len(lines) - LINES_MAX} more"]
-    return join_paragraphs("\n".join(["Issue tasks:", *lines]), _format_total(listed))
+    sections: dict[Section, list[Issue]] = {section: [] for section in Section}
+    for issue in issues:
+        sections[issue.status.state.section].append(issue)
+    finished = [] if shows_all else sections.pop(Section.FINISHED)
+    label = _choose_label(issues, names)
+    paragraphs = []
+    rows_left = ALL_ROWS_MAX
+    for section, members in sections.items():
+        rows_max = max(rows_left, 0) if shows_all else _ROWS_MAX[section]
+        rows_left -= len(members)
+        paragraphs += _format_section(section, members, label, rows_max, shows_all=shows_all)
+
+    counts = Counter(issue.status.state for issue in finished)
+    counted = ", ".join(
+        f"{counts[state]} {words}" for state, words in _FINISHED.items() if counts[state]
+    )
+    listed = [issue.current for members in sections.values() for issue in members]
+    cost = add_costs(issue.cost for issue in issues)
+    total = f"{len(issues)} issue{'s' * (len(issues) > 1)}"
+    if cost:
+        is_unknown = cost.has_unpriced and not cost.amount
+        total += ", cost unknown" if is_unknown else f", {rows.format_cost(cost)}"
+    notes = [counted and f"{counted}.", rows.explain_staleness(listed, now)]
+    notes.append(rows.ESTIMATES if cost and cost.amount else "")
+    head = f"{_name_projects(issues)}: {total}"
+    return join_paragraphs(head, *paragraphs, " ".join(filter(None, notes)))
 
 
-def _identify_issue(task: IssueTask) -> tuple[str, str, int]:
-    return task.ghost, task.repository, task.number
+def format_summary(issues: Sequence[Issue], now: datetime) -> str:
+    """Return the list for one backlog's issues."""
+    return f"Summary for {format_list(issues, {}, now)}"
 
 
-def _rank(one: ListedTask, *, is_latest: bool) -> Rank:
-    """An ended task needs nobody once its issue has a later one."""
-    task = one.task
-    if one.asks:
-        return Rank.ASKS
-    if task.is_paused and task.reason != Ending.STOPPED:
-        return Rank.WAITING
-    if task.state == IssueTaskState.RUNNING:
-        return Rank.RUNNING
-    if task.state == IssueTaskState.WAITING:
-        return Rank.WAITING
-    is_done = task.reason == Reason.ANSWERED and bool(task.pull_number)
-    if is_done or task.reason in _SETTLED or not is_latest:
-        return Rank.ENDED
-    return Rank.UNFINISHED
+def _name_projects(issues: Sequence[Issue]) -> str:
+    projects = list(dict.fromkeys(issue.current.task.project for issue in issues))
+    if len(projects) > _PROJECTS_MAX:
+        return f"{len(projects)} projects"
+    return ", ".join(rows.quote(project, _NAME_MAX_CHARS) for project in projects)
 
 
-def _describe_task(one: ListedTask, rank: Rank, now: datetime, time_zone: str) -> str:
-    match rank:
-        case Rank.ASKS:
-            state = "**Needs you:** it has asked a question"
-        case Rank.UNFINISHED:
-            state = f"**Needs you:** {issue_texts.describe_outcome(one.task)}"
-        case Rank.RUNNING:
-            state = "stopping" if one.task.reason == Ending.STOPPED else "running"
-        case Rank.WAITING:
-            state = issue_texts.describe_wait(one.task, now, time_zone)
-        case _:
-            state = issue_texts.describe_outcome(one.task)
-    if one.cost is None:
-        return state
-    cost = format_cost(one.cost, has_unpriced=one.has_unpriced, is_guess=one.is_guess)
-    return f"{state} (cost: {cost})"
+def _choose_label(issues: Sequence[Issue], names: Mapping[str, str]) -> _Label:
+    """Name an issue by its number, with its project and agent if the list has several."""
+    tasks = [issue.current.task for issue in issues]
+    has_projects = len({task.repository for task in tasks}) > 1
+    has_agents = bool(names) and len({task.ghost for task in tasks}) > 1
+
+    def label(task: IssueTask) -> str:
+        project = f" in {rows.quote(task.project, _NAME_MAX_CHARS)}" if has_projects else ""
+        agent = f" ({names.get(task.ghost, task.ghost)})" if has_agents else ""
+        return f"{task.number}{project}{agent}"
+
+    return label
 
 
-def _format_total(listed: Sequence[ListedTask]) -> str:
-    costs = [one.cost for one in listed if one.cost is not None]
-    if not costs:
-        return ""
-    has_unpriced = any(one.has_unpriced for one in listed)
-    is_guess = any(one.is_guess for one in listed)
-    return f"Total cost: {format_cost(sum(costs), has_unpriced=has_unpriced, is_guess=is_guess)}."
+def _format_section(
+    section: Section, members: list[Issue], label: _Label, rows_max: int, *, shows_all: bool
+) -> list[str]:
+    """Return a paragraph for each of its merge orders, and one for its other issues."""
+    groups = [members] if members else []
+    if section in (Section.READY, Section.UNCHECKED):
+        ordered = sorted(members, key=_find_position)
+        groups = [
+            list(group) for _, group in itertools.groupby(ordered, lambda i: _find_position(i)[0])
+        ]
+    paragraphs = []
+    for group in groups:
+        units = [[issue] for issue in group] if shows_all else _gather_alike(group)
+        lines = [_format_heading(section, group)]
+        lines += (_format_row(unit, label) for unit in units[: max(rows_max, 0)])
+        lines += _list_rest(itertools.chain(*units[max(rows_max, 0) :]), shows_all=shows_all)
+        paragraphs.append("\n- ".join(lines))
+        rows_max -= len(units)
+    return paragraphs
+
+
+def _find_place(issue: Issue) -> Place | None:
+    pull = issue.current.forge.pull
+    return pull.place if pull else None
+
+
+def _find_position(issue: Issue) -> tuple[str, int]:
+    """Return its merge order and its place in that. Those that are in none sort last."""
+    place, number = _find_place(issue), issue.current.task.pull_number
+    if place is None or place.standing is not Standing.ORDERED or number not in place.order:
+        return "~", 0
+    return f"{place.group} {place.order} {place.result}", place.order.index(number)
+
+
+def _format_heading(section: Section, group: Sequence[Issue]) -> str:
+    """Say of several pull requests only what has been tested for exactly these."""
+    heading = f"**{_HEADINGS[section]}**"
+    places = [place for issue in group if (place := _find_place(issue))]
+    if section not in (Section.READY, Section.UNCHECKED) or not places:
+        return heading
+    if _find_position(group[0])[0] == "~":
+        return f"{heading}. Not compared with the other pull requests"
+    order, result = places[0].order, places[0].result
+    if result in _FAILS_TOGETHER:
+        return f"{heading}, but the check fails on the result of the merges"
+    if len(group) == 1:
+        return heading
+    if result is OrderResult.PASSED and len(order) == len(group):
+        return f"{heading}. They pass together, in this order"
+    caveat = ", but are untested together" if section is Section.READY else ""
+    return f"{heading}. They merge cleanly in this order{caveat}"
+
+
+def _gather_alike(issues: Sequence[Issue]) -> list[list[Issue]]:
+    """Return the issues of each row. A long queue comes last, so that it hides nothing."""
+    waiting: dict[str, list[Issue]] = {}
+    for issue in issues:
+        if issue.current.task.state == IssueTaskState.WAITING:
+            waiting.setdefault(issue.status.words, []).append(issue)
+    shared = [alike for alike in waiting.values() if len(alike) > _ALIKE_MAX]
+    gathered = {issue.current.task.task_id for alike in shared for issue in alike}
+    return [[issue] for issue in issues if issue.current.task.task_id not in gathered] + shared
+
+
+def _format_row(unit: Sequence[Issue], label: _Label) -> str:
+    issue = unit[0]
+    if len(unit) > 1:
+        numbers = [one.current.task.number for one in unit]
+        return f"{_join_numbers(numbers, _ROW_NUMBERS_MAX)}: {issue.status.words}"
+    facts, state = issue.current, issue.status.state
+    words = rows.link_pull(facts, issue.status.words.removesuffix(" is ready"))
+    if line := rows.quote_line(facts, issue.status, _LINE_MAX_CHARS):
+        speaks_for_itself = state in (State.ASKS, State.NO_CHANGE) and not facts.task.pull_number
+        words = line if speaks_for_itself else f"{words}: {line}"
+    elif state in (State.READY, State.UNCHECKED) and (size := rows.format_size(facts.forge.pull)):
+        words += f", {size}"
+    elif state is State.CAPPED and facts.cost:
+        words += f" (spent: {rows.format_cost(facts.cost)})"
+    name = f"{label(facts.task)} {rows.quote(facts.task.title, _TITLE_MAX_CHARS)}".rstrip()
+    return f"{name}: {words}{' (stale)' if facts.forge.staleness else ''}"
+
+
+def _list_rest(issues: Iterable[Issue], *, shows_all: bool) -> list[str]:
+    """Return the rows that name the issues for which there is no room."""
+    numbers: dict[str, list[int]] = {}
+    for issue in issues:
+        words = _FINISHED.get(issue.status.state, "more")
+        numbers.setdefault(words, []).append(issue.current.task.number)
+    if shows_all:
+        return [
+            f"{len(rest)} {words}: {_join_numbers(rest, _ALL_NUMBERS_MAX)}"
+            for words, rest in numbers.items()
+        ]
+    return [f"and {len(rest)} more, in `!issues all`" for rest in numbers.values()]
+
+
+def _join_numbers(numbers: Sequence[int], count_max: int) -> str:
+    listed = ", ".join(map(str, numbers[:count_max]))
+    return f"{listed} and {len(numbers) - count_max} more" if len(numbers) > count_max else listed
 
 
 def format_waiting(numbers: Sequence[int]) -> str:
     """Name the tasks that have no request yet."""
     if not numbers:
         return ""
-    listed = ", ".join(map(str, numbers[:NUMBERS_MAX]))
-    if len(numbers) > NUMBERS_MAX:
-        listed += f" and {len(numbers) - NUMBERS_MAX} more"
-    return f"Issue tasks that wait: {listed}. `!issues` says why."
+    return f"Issue tasks that wait: {_join_numbers(numbers, NUMBERS_MAX)}. `!issues` says why."

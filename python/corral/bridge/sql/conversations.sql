@@ -385,8 +385,8 @@ WITH done AS (
        SET event_id = coalesce(event_id, $2), body = NULL, done_at = statement_timestamp()
      WHERE notice_id = $1 AND done_at IS NULL RETURNING *
 )
-INSERT INTO bridge_links (event_id, ghost, asker, room_id, own)
-SELECT event_id, ghost, sender, room_id, true FROM done
+INSERT INTO bridge_links (event_id, ghost, asker, room_id, own, issue, context_key)
+SELECT event_id, ghost, sender, room_id, true, issue, CASE WHEN issue IS NOT NULL THEN context_key END FROM done
  WHERE event_id IS NOT NULL AND kind <> 'waiting'
 ON CONFLICT DO NOTHING;
 

@@ -1,4 +1,4 @@
--- `!issue` and `!issues`. See corral/bridge/ledger/issue_tasks/issue_commands.py.
+-- `!issue`. See corral/bridge/ledger/issue_tasks/issue_commands.py.
 
 -- name: store
 UPDATE bridge_room_notices SET command = $2, plain = $3, command_age_s = $4 WHERE notice_id = $1;
@@ -42,15 +42,9 @@ SELECT (SELECT context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2
 SELECT job_id, reason FROM bridge_delegations
  WHERE job_id = $1 AND (is_command OR state = 'denied' AND canceled_by IS NULL);
 
--- name: list
--- The open tasks and those of the last week, in room $1 or of owner $2.
-SELECT i.*, t.cost, t.has_unpriced, t.is_guess,
-       EXISTS (SELECT FROM bridge_delegations AS d
-                WHERE d.terminal_at IS NULL AND d.issue = i.task_id AND d.state = 'awaiting_input') AS asks
-  FROM bridge_issues AS i, bridge_issue_cost(i.ghost, i.task_id, i.job_id) AS t
- WHERE (i.room_id = $1 OR i.owner = $2)
-   AND (i.ended_at IS NULL OR i.ended_at > statement_timestamp() - interval '7 days')
- ORDER BY i.seq;
+-- name: list_rooms
+-- The rooms in which owner $1 has open tasks.
+SELECT DISTINCT room_id FROM bridge_issues WHERE owner = $1 AND state <> 'ended';
 
 -- name: list_waiting
 SELECT number FROM bridge_issues WHERE room_id = $1 AND state = 'waiting' ORDER BY seq;

@@ -215,6 +215,7 @@ class LabelEvent:
     handed_over_s: Time = 0
     # A renamed label can go and return with the same `id`. This differs each time that it is seen.
     sighting: OptionalText = ""
+    title: OptionalText = ""  # the forge's text, of an issue that is handed over
 
 
 def encode_query(numbers: Sequence[int], project: str = "") -> str:

@@ -5,7 +5,6 @@ A reply is made when its notice is posted, so the ledger holds no content.
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Any, Final
 
 from corral.bridge import wait_causes
@@ -18,12 +17,10 @@ from corral.bridge.incoming import NoticeKind
 from corral.bridge.issues import lists
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.issue_tasks import drops, issue_commands
-from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.bridge.ledger.queue.waits import Waits
 from corral.bridge.ledger.schedules.edits import COMMAND_EDITED
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.directory import Room, RoomDirectory
-from corral.bridge.matrix.homes import list_same_home
 from corral.bridge.matrix.messages import NOTICES
 from corral.bridge.ports import Problem
 from corral.core.chat import commands
@@ -125,7 +122,6 @@ class Invocation:
     directory: RoomDirectory
     waits: Waits = field(default_factory=Waits)
     cards: AgentCards = field(default_factory=AgentCards)
-    time_zone: str = "UTC"  # of the budgets
 
 
 async def _list_agents(call: Invocation) -> str | Problem:
@@ -148,25 +144,6 @@ async def _list_requests(call: Invocation) -> str:
     if waiting and not jobs:
         return waiting
     return join_paragraphs(format_status(jobs, call.agents), waiting)
-
-
-async def _list_issue_tasks(call: Invocation) -> str:
-    rows = await call.ledger.fetch(issue_commands.SQL["list"], call.room_id, call.sender)
-    home = await list_same_home(call.directory, call.room_id, {row["room_id"] for row in rows})
-    listed = [
-        lists.ListedTask(
-            task=IssueTask.of(row),
-            asks=row["asks"],
-            cost=row["cost"],
-            has_unpriced=bool(row["has_unpriced"]),
-            is_guess=bool(row["is_guess"]),
-        )
-        for row in rows
-        if row["room_id"] in home
-        and not call.policy.access_refusal(call.sender, call.room_id, row["ghost"])
-    ]
-    names = {key: agent.name for key, agent in call.agents.items()}
-    return lists.format_overview(listed, names, datetime.now(UTC), call.time_zone)
 
 
 async def _welcome(call: Invocation) -> str | None:
@@ -204,7 +181,6 @@ async def _explain_stopping(call: Invocation) -> str:
 _HANDLERS: Final[Mapping[str, Callable[[Invocation], Awaitable[str | Problem | None]]]] = {
     commands.AGENTS.name: _list_agents,
     commands.STATUS.name: _list_requests,
-    commands.ISSUES.name: _list_issue_tasks,
     commands.HELP.name: _show_help,
     NoticeKind.HOW_TO_STOP: _explain_stopping,
     NoticeKind.PLAIN_HELP: _show_help_for_word,

@@ -20,6 +20,7 @@ from corral.bridge.intake.notices import command_replies, named_messages
 from corral.bridge.intake.notices.background import notices as work_notices
 from corral.bridge.intake.notices.background.notices import WorkNotices
 from corral.bridge.intake.notices.command_replies import AgentProfile, Invocation
+from corral.bridge.intake.notices.issue_overview import IssueOverview
 from corral.bridge.intake.notices.pull_overview import PullOverview
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.issues.command import IssueCommand
@@ -49,6 +50,7 @@ from corral.bridge.ports import (
     Unreachable,
 )
 from corral.core import logs
+from corral.core.chat import commands
 from corral.core.crashpoints import crashpoint
 
 INTERVAL_S: Final = 1.0
@@ -253,7 +255,19 @@ class RoomNotices:
             return await self._wait_for_agents(row, partial(self._compose_with_work, self.work))
         if self.pulls is not None and row["kind"] == NoticeKind.PULLS:
             return await self._wait_for_agents(row, self.pulls.compose)
+        if row["kind"] == commands.ISSUES.name:
+            return await self._list_issues(row)
         return await self._compose_usual(row)
+
+    async def _list_issues(self, row: Any) -> str:
+        overview = IssueOverview(
+            ledger=self.ledger,
+            directory=self.directory,
+            policy=self.policy,
+            names={key: agent.name for key, agent in self.agents.items()},
+            time_zone=self.time_zone,
+        )
+        return await overview.compose(row)
 
     async def _compose_with_work(self, work: WorkNotices, row: Any) -> str | Problem | None:
         if problem := await work.check_agent(row):
@@ -294,6 +308,5 @@ class RoomNotices:
             directory=self.directory,
             waits=self.waits,
             cards=self.cards,
-            time_zone=self.time_zone,
         )
         return await command_replies.compose_reply(row["kind"], call)

@@ -11,16 +11,10 @@ from corral.bridge.ledger.issue_tasks.blocker_texts import describe_blockers
 from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET
 from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
 from corral.bridge.ledger.issue_tasks.pause_texts import CAUSES
-from corral.bridge.ledger.issue_tasks.pull_checks import (
-    UNKNOWN_OUTCOMES,
-    PullCheck,
-    is_pull_unknown,
-)
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
 from corral.core.wire.issues import Obstacle
 
-SUMMARY_LINES_MAX: Final = 50
 NOT_RETRIED: Final = "I did not retry this task, because the issue has another one by now."
 _AFTER_PAUSE: Final = (
     "A daily budget has paused your work, and a command may have been cut off. Check what your "
@@ -42,7 +36,6 @@ _OBSTACLES: Final[Mapping[str, str]] = {
 _ENDINGS: Final[Mapping[str, str]] = {
     Ending.STOPPED: "stopped",
     Ending.DROPPED: "dropped",
-    Reason.ANSWERED: "the agent replied without opening one",
     Kind.TASK_CAP: "it reached its cost cap",
     Kind.BUDGET: "a daily budget ran out",
     Reason.INPUT_TIMEOUT: "its question got no answer",
@@ -94,30 +87,6 @@ def describe_ending(task: IssueTask) -> str:
     return f"{verb}, because {_OBSTACLES[reason]}"
 
 
-def describe_outcome(task: IssueTask) -> str:
-    """Name an ended task's pull request, or say why there is none, or that this is unknown."""
-    if is_pull_unknown(task):
-        return "its outcome is unknown, and it may have a pull request"
-    reason = task.reason or ""
-    ending = _ENDINGS.get(reason, "it failed")
-    if reason in _OBSTACLES and task.paused_at:
-        ending = f"it did not go on after its pause, because {_OBSTACLES[reason]}"
-    elif reason in _OBSTACLES and not task.pull_number:
-        return f"not started, because {_OBSTACLES[reason]}"
-    if not task.pull_number:
-        return (
-            ending if reason in (Ending.STOPPED, Ending.DROPPED) else f"no pull request: {ending}"
-        )
-    name = f"pull request {task.pull_number}"
-    if URL.fullmatch(task.pull_url or ""):
-        name = f"[{name}]({task.pull_url})"
-    if reason == Reason.ANSWERED:
-        return name
-    if reason in UNKNOWN_OUTCOMES or task.pull_check == PullCheck.FOUND:
-        return f"{name}, but it is unknown whether the task has finished"
-    return f"{name}, but unfinished: {ending}"
-
-
 def describe_wait(task: IssueTask, now: datetime, time_zone: str = "UTC") -> str:
     if task.is_blocked:
         return describe_blockers(task.blockers, is_in_cycle=task.is_in_cycle)
@@ -141,27 +110,3 @@ def format_expired(tasks: Sequence[IssueTask]) -> str:
         f"These issues have waited for a week, and will not start: {numbers}. "
         "To hand one over again, use `!issue`."
     )
-
-
-def format_summary(tasks: Sequence[IssueTask], cost: str) -> str:
-    """List those without a pull request first. `cost` is empty if none was reported."""
-    head = "Your issue task has ended."
-    if len(tasks) > 1:
-        head = f"All {len(tasks)} issue tasks have ended, {_count_pulls(tasks)}."
-    if cost:
-        head = f"{head} Cost: {cost}."
-    ordered = sorted(tasks, key=lambda task: bool(task.pull_number))
-    lines = [f"- Issue {task.number}: {describe_outcome(task)}" for task in ordered]
-    if len(lines) > SUMMARY_LINES_MAX:
-        lines[SUMMARY_LINES_MAX:] = [f"- and {len(lines) - SUMMARY_LINES_MAX} more"]
-    return join_paragraphs(head, "\n".join(lines))
-
-
-def _count_pulls(tasks: Sequence[IssueTask]) -> str:
-    opened = sum(1 for task in tasks if task.pull_number)
-    unknown = sum(1 for task in tasks if is_pull_unknown(task))
-    if not unknown:
-        return f"{opened} with a pull request"
-    if not opened:
-        return f"{unknown} with an unknown outcome"
-    return f"{opened} with a pull request and {unknown} with an unknown outcome"

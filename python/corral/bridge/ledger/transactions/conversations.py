@@ -21,7 +21,7 @@ from corral.bridge.incoming import (
 )
 from corral.bridge.ledger import background
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.issue_tasks import drops, issue_commands, issues
+from corral.bridge.ledger.issue_tasks import drops, issue_commands, issues, overview
 from corral.bridge.ledger.queue import automatic_retries, dependents, kinds, steering
 from corral.bridge.ledger.schedules import commands, edits, retries, store
 from corral.bridge.ledger.transactions import pull_stops, stops
@@ -239,6 +239,8 @@ async def _add_notice(connection: Connection, notice: RoomNotice) -> bool:
     )
     if added and notice.body:
         await connection.execute(steering.SQL["set_reply"], notice.notice_id, notice.body)
+    if added and notice.selection:
+        await connection.execute(overview.SQL["select"], notice.notice_id, notice.selection)
     return bool(added)
 
 

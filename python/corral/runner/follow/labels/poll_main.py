@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.clock import mono_s, wall_ms
+from corral.core.wire.values import format_text
 from corral.runner.follow.labels import rules
 from corral.runner.follow.labels.rules import Findings, LabelRecord, LabelRequest, Mark, Reading
 from corral.runner.follow.poll_main import START_MAX_S, TIMEOUT_S, describe_failure
@@ -128,6 +129,7 @@ class _Poll:
         is_by_writer = await self._may_write(labelling.author)
         if not is_by_writer:
             return replace(reading, is_by_writer=is_by_writer)
+        reading = replace(reading, title=format_text(issue.title))
         return replace(reading, is_by_writer=True, is_writers_issue=await self._is_writers(number))
 
     async def _is_writers(self, number: int) -> bool | None:

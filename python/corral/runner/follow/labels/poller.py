@@ -167,6 +167,7 @@ class LabelPoller:
             owner=self._context.plan.projects[project].get("issue_owner", ""),
             handed_over_s=parse_time_ms(event.time) // 1000 if event.time else 0,
             sighting=turn if event.may_recur else "",
+            title=event.title,
         )
         facts = RunFacts(label_event=label_event).to_json()
         text = event.text or f"Issue {event.number}: its label was {event.kind}."

@@ -57,6 +57,7 @@ class Reading:
     time: str = ""
     is_by_writer: bool | None = False  # the labelling; None if the forge does not say
     is_writers_issue: bool | None = False  # likewise
+    title: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +89,7 @@ class Event(NamedTuple):
     text: str = ""
     time: str = ""  # of the labelling that hands an issue over
     may_recur: bool = False  # a renamed label goes and returns without a new labelling
+    title: str = ""
 
 
 def is_old(record: LabelRecord, number: int, time: str) -> bool:
@@ -128,7 +130,8 @@ def _judge_labelling(record: LabelRecord, reading: Reading, project: str) -> Eve
     if reading.is_by_writer is False or is_old(record, number, reading.time):
         return None
     if reading.is_by_writer and reading.is_writers_issue:
-        return Event(LabelKind.ADDED, reading.labelling, number, time=reading.time, may_recur=True)
+        added = Event(LabelKind.ADDED, reading.labelling, number, time=reading.time, may_recur=True)
+        return added._replace(title=reading.title)
     why = "its author is not known to be a writer, and could change the text afterwards"
     if reading.is_by_writer is None:
         why = "the forge does not say whether the person who added it may write"
