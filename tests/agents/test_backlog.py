@@ -46,14 +46,19 @@ async def ask(night, command, answer):
     return await read_post(night, answer, since)
 
 
+def find_row(overview, number):
+    (row,) = (line for line in overview.splitlines() if line.startswith(f"- {number} `"))
+    return row
+
+
 async def test_each_issue_gets_one_pull_request(lab, shop, alice):
     for title in ("Cart", "Prices", "Tax", "Done"):
         shop.forge.add_issue(title, "The shop needs it.", "owner")
     shop.call("PATCH", "/issues/4", {"state": "closed"})
     link = shop.call("GET", "/issues/2")["html_url"]
     rounds = (
-        (crashpoints.ISSUE_COMMAND_WRITTEN, f"#1, {link} 4 99", "All 2 issue tasks have ended, 2 "),
-        (crashpoints.ISSUE_COMMAND_COMMITTED, "1 3", "Your issue task has ended."),
+        (crashpoints.ISSUE_COMMAND_WRITTEN, f"#1, {link} 4 99", "Summary for `shop`: 2 issues"),
+        (crashpoints.ISSUE_COMMAND_COMMITTED, "1 3", "Summary for `shop`: 1 issue"),
     )
     with contextlib.ExitStack() as stack:
         up = stack.enter_context(shop.shell.up(*shop.prepare_stub()))
@@ -76,12 +81,12 @@ async def test_each_issue_gets_one_pull_request(lab, shop, alice):
         pulls = shop.list_pulls()
         assert len({pull["head"]["label"] for pull in pulls}) == len(pulls) == 3
 
-        overview = await ask(night, "!issues", "Issue tasks:")
+        overview = await ask(night, "!issues", "3 issues")
         followed = await ask(night, "!pulls", "Open pull requests")
         for number in (1, 2, 3):
             (result,) = (post for post in posts if post.startswith(f"Issue {number}:"))
             (pull,) = (pull for pull in pulls if pull["html_url"] in result)
-            assert f"Issue {number}: [pull request {pull['number']}]" in overview
+            assert f"[pull request {pull['number']}]" in find_row(overview, number)
             assert pull["html_url"] in followed
 
         assert "issue 2" in shop.shell.run("messages", f"--dir={shop.base}").stdout
@@ -129,7 +134,7 @@ async def hand_over(lab, shop, night):
     await person.until((model / "stopped.held").exists, "the first task", WAIT_S)
     await person.say(night.room, "!stop", reply_to=await find_message(night, STOPPED, "Working"))
     question = await find_message(night, ASKING, "Which rate?")
-    assert f"Issue {ASKING}: **Needs you:** it has asked" in await ask(night, "!issues", "tasks:")
+    assert "waits for your answer" in find_row(await ask(night, "!issues", "Needs you"), ASKING)
     await person.say(night.room, "2", reply_to=question)
     await find_message(night, ASKING, "Done.")
     for number in KILLED:
@@ -141,9 +146,12 @@ async def hand_over(lab, shop, night):
     await person.until(lambda: count_paused() >= len(KILLED), "their pauses", WAIT_S)
 
 
-def read_costs(overview):
-    found = re.findall(r"- Issue (\d+): .*\(cost: \$([\d.]+)\)", overview)
-    return {int(number): float(cost) for number, cost in found}
+async def read_costs(night):
+    costs = {}
+    for number in (*BY_COMMAND, *BY_LABEL):
+        details = await ask(night, f"!issues {number}", f"Issue {number} in")
+        costs[number] = float(re.search(r"follow-up turns: \$(\d+\.\d+)", details)[1])
+    return costs
 
 
 def check_results(shop, night, overview):
@@ -158,14 +166,12 @@ def check_results(shop, night, overview):
         assert f"Closes #{number}" in pull["body"]
         (result,) = (one for one in posts if one.startswith(f"Issue {number}:") and "Done." in one)
         shop.check_line(result, pull)
-        assert (
-            f"- Issue {number}: [pull request {pull['number']}]({pull['html_url']}) (" in overview
-        )
-    assert f"- Issue {STOPPED}: stopped" in overview
-    first = overview.splitlines()[1]
-    assert f"Issue {CAPPED}: **Needs you:** no pull request: it reached its cost cap" in first
-    assert overview.count("Needs you") == 1
-    assert sum("issue tasks have ended" in post for post in posts) == 1
+        assert f"request {pull['number']}]({pull['html_url']})" in find_row(overview, number)
+    assert "stopped" in find_row(overview, STOPPED)
+    heading, row = overview.split("\n\n")[1].splitlines()
+    assert heading == "**Needs you**"
+    assert row.startswith(f"- {CAPPED} `Part {CAPPED}`: it reached its cost cap")
+    assert sum("Summary for" in post for post in posts) == 1
 
 
 @pytest.mark.parametrize("agent", ["claude", "codex"])
@@ -193,18 +199,17 @@ async def test_twenty_issues_are_handed_over_in_the_evening(lab, shop, alice, ag
         for number in range(KILLED[0], CAPPED):  # no wait has to outlast the whole queue
             await find_message(night, number, "Done.")
         await find_message(night, CAPPED, "cap")
-        await read_post(night, "All 20 issue tasks have ended, 18 with a pull request.")
-        overview = await ask(night, "!issues", "Issue tasks:")
+        await read_post(night, "Summary for `shop`: 20 issues")
+        overview = await ask(night, "!issues all", "20 issues")
         check_results(shop, night, overview)
-        costs = read_costs(overview)
-        assert len(costs) == 20
+        costs = await read_costs(night)
         assert CAP <= costs[CAPPED] <= CAP + 2 * PRICE
         paid = len(lines(lab.root / "model/paid")) * PRICE
         assert sum(costs.values()) == pytest.approx(paid, abs=(len(KILLED) + 1) * CUT_OFF_MAX)
 
         await alice.say(night.room, "Why?", reply_to=await find_message(night, ASKING, "Done."))
         await read_post(night, f"Issue {ASKING}:", len(night.list_posts()))
-        later = read_costs(await ask(night, "!issues", "Issue tasks:"))
+        later = await read_costs(night)
         assert round(later.pop(ASKING) - costs.pop(ASKING), 2) >= PRICE
         assert later == costs
 
@@ -224,7 +229,7 @@ async def test_a_web_client_shows_each_pull_request_and_its_cost(lab, shop, alic
         allow_steps(shop.shell, shop.base)
         ok(await alice.client.set_displayname("you"))
         await accept_chat(alice)
-        steps = [("!issue 1 2 3", "All 3 issue tasks have ended, 3 with a pull request.")]
+        steps = [("!issue 1 2 3", "3 issues")]
         page = await converse(alice.client.homeserver, alice, steps, tmp_path)
     pulls = {pull["html_url"] for pull in shop.list_pulls()}
     assert len(pulls) == 3

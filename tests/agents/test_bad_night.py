@@ -120,13 +120,13 @@ async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
         up = await kill_in_probe(CLONING)
         await read_post(night, LIMIT)
         await hold_tries(shop)
-        overview = await ask(night, "!issues", "Issue tasks:")
-        assert overview.count(f"waits, because {LIMIT}") == len(ISSUES)
+        overview = await ask(night, "!issues", "8 issues")
+        assert f"- 1, 2, 3, 4, 5, 6, 7, 8: waits, because {LIMIT}" in overview
 
         limit.unlink()
         await query(shop, DUE)
         for count in ISSUES:  # no wait has to outlast the whole queue
             await until_true(lambda count=count: len(shop.list_pulls()) >= count, WAIT_S, "a pull")
-        await read_post(night, "All 8 issue tasks have ended, 8 with a pull request.")
+        await read_post(night, "Summary for `shop`: 8 issues")
 
     check_outcome(shop, night)

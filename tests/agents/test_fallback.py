@@ -114,7 +114,7 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
             await alice.until(lambda trap=trap: not trap.exists(), trap.name, WAIT_S)
             kill_everything(up.pid)
             up = stack.enter_context(shop.shell.up(f"--dir={shop.base}"))
-        summary = "All 2 issue tasks have ended, 2 with a pull request."
+        summary = "Summary for `shop`: 2 issues"
         await alice.until(lambda: summary in str(list_codys_posts()), summary, 2 * WAIT_S)
 
         limit.unlink()

@@ -30,6 +30,7 @@ BOUNDS: Bounds = {
     "colleague's clone, of owner": (("large_clones", "of_owner"), 1.0, 1.0, False),
     "200 waiting tasks, CPU of 20": (("waiting", "cpu_ratio"), 1.2, 1.2, False),
     "… memory of 20": (("waiting", "memory_ratio"), 1.05, 1.05, False),
+    "!issues with 500, of !help": (("commands", "500", "issues_of_help"), 2.0, 2.0, False),
 }
 ANSWERED = "SELECT count(*) FROM bridge_issues WHERE reason = 'answered'"
 

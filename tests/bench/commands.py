@@ -24,7 +24,7 @@ BATCH_MAX = 50  # of one `!issue`
 ROUNDS = 5
 ANSWERS = {
     "!help": "Just write to me",
-    "!issues": "Issue tasks",
+    "!issues": "**Running**",
     "!status": "Open requests",
     "!usage": "usage",
     "!pulls": "Open pull requests",
@@ -76,6 +76,7 @@ async def time_commands(stack, chat, added):
     for command, answer in ANSWERS.items():
         rounds = [await chat.time_reply(command, answer) for _ in range(ROUNDS)]
         figures[command] = statistics.median(rounds) * 1000
+    figures["issues_of_help"] = figures["!issues"] / figures["!help"]
     for name, words in PROGRAMS.items():
         rounds = [await time_program_ms(stack, words) for _ in range(ROUNDS)]
         figures[name] = statistics.median(rounds)

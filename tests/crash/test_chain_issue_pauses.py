@@ -63,8 +63,9 @@ async def test_each_task_is_paused_once_and_goes_on_once():
             await person.say(room.id, chain.compose_command(1, SCRIPT))
             await restart_after_kill()
             await wait_for_row(IS_IN_STATE, number, "waiting", False)
-            await person.say(room.id, "!issues")
-            await room.sees(f"Issue {number}: paused until")
+            await person.say(room.id, f"!issues {number}")
+            await room.sees(f"Issue {number} in")
+            assert "State: paused until" in room.posts(f"Issue {number} in")[0]["body"]
             if number == 1:
                 await chain.kill(RUNNER)
                 await chain.start(RUNNER)
@@ -75,11 +76,11 @@ async def test_each_task_is_paused_once_and_goes_on_once():
             await restart_after_kill()
             await wait_for_row(IS_IN_STATE, number, "ended", True)
             await wait_for_row(IS_POSTED)
-            await room.sees(f"Issue {number}: no pull request: the agent replied")
+            await room.sees(f"- {number} `Work`: it replied")
 
         results = [post["body"] for post in room.posts("found begun")]
         assert len(results) == len(room.posts(PAUSED)) == len(KILLS)
-        assert len(room.posts("Your issue task has ended")) == len(KILLS)
+        assert len(room.posts("it replied without a pull request")) == len(KILLS)
         assert not room.posts("Your issue tasks wait")
         for result in results:
             assert "begun begun" not in result

@@ -71,8 +71,8 @@ async def test_each_issue_has_one_task_one_result_and_one_summary(chain, room):
         await accept(number)
         await chain.start(BRIDGE)
         await until_async(is_settled, PATIENCE_S, "the summary")
-        await room.sees(f"Issue {number}: not started")
+        await room.sees(f"- {number}: not started")
 
     results = [post["body"].split(":")[0] for post in room.posts("I did not start")]
     assert results == [f"Issue {number}" for number in range(1, len(KILLS) + 1)]
-    assert len(room.posts("Your issue task has ended")) == len(KILLS)
+    assert len(room.posts("Summary for")) == len(KILLS)

@@ -226,7 +226,7 @@ async def test_running_and_waiting_issue_tasks_are_restored(chain, tmp_path):
         gate.touch()
         for name in (cowboy.REDIS, RUNNER, DAEMON, gateway.GATEWAY, BRIDGE):
             await chain.start(name)
-        await person.sees(room_id, ghost, "All 3 issue tasks have ended")
+        await person.sees(room_id, ghost, ": 3 issues")
     async with connection(chain.ledger) as ledger:
         rows = await ledger.fetch("SELECT number, starts, reason FROM bridge_issues ORDER BY seq")
     assert [(row["number"], row["starts"]) for row in rows] == [(1, 1), (2, 1), (3, 1)]

@@ -88,6 +88,6 @@ async def test_a_stop_and_a_restore_leave_no_push_or_pull_request_untold(reachab
         with user.up(*options):
             async with user.room() as (person, _):
                 chat = replace(chat, person=person)
-                await chat.sees("Your issue task has ended")
+                await chat.sees("Summary for")
                 assert await chat.count(f"pull request {number}")
-                assert not await chat.count("Issue 1: no pull request")
+                assert not await chat.count("and it has no pull request")

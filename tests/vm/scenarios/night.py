@@ -82,7 +82,7 @@ with subtest("every service is killed between the hand-over and the task's start
     machine.succeed(f"{CONTROL_FORGE}/release-git")
 
 with subtest("the task opens one pull request, in the reviewed mode, with the real key"):
-    assert "/acme/shop/pull/" in chat.wait_for("Your issue task has ended.")
+    assert "/acme/shop/pull/" in chat.wait_for("Summary for")
     reply = chat.wait_for("proxied ")
     assert "mode auto" in reply, reply
     (branch,) = read_forge()["pulls"]

@@ -246,7 +246,8 @@ async def test_a_command_that_cannot_run_says_why(chat, runner, monkeypatch):
     assert "`!issue 12 15`" in await runner.ask("!help")
     assert await runner.ask("!issue") == arguments.USAGE
     assert "Which issues do you mean" in await runner.ask("!issue 12 add tests")
-    assert "Did you mean `!issue 903 904`" in await runner.ask("!issues 903 904")
+    assert "send `!issue 903 904`" in await runner.ask("!issues 903 904")
+    assert "Did you mean `!issue …`" in await runner.ask("!issues 903: add tests")
     runner.refusal = "Choose a project first."
     assert await runner.ask("!issue 12") == runner.refusal
     monkeypatch.setattr(issue_command, "ANNOUNCE_AFTER_S", 0)
@@ -264,6 +265,7 @@ async def test_a_command_that_cannot_run_says_why(chat, runner, monkeypatch):
 async def test_the_listings_know_tasks_by_their_issue(chat, runner):
     other = "!other:example.org"
     chat.server.create_room(other, ALICE, SCOUT)
+    runner.entries[2] = Entry(number=2, state=IssueState.OPEN, title="Odd total")
     await chat.start()
     await runner.ask("!issue 1 2 3 4 5")
     await chat.wait_for(lambda: chat.agent.sends, "the first task")
@@ -278,26 +280,24 @@ async def test_the_listings_know_tasks_by_their_issue(chat, runner):
         " SELECT ghost, job_id, number FROM bridge_issues WHERE state = 'ended'"
     )
     overview = await runner.ask("!issues")
-    assert overview.splitlines() == [
-        "Issue tasks:",
-        "- Issue 4: **Needs you:** no pull request: it reached its cost cap (cost: $4.00)",
-        "- Issue 1: running",
-        "- Issue 2: waits for its turn",
-        "- Issue 3: pull request 30 (cost: $3.00)",
-        "",
-        "Total cost: $7.00.",
+    assert overview.split("\n\n") == [
+        "`shop`: 4 issues, $7.00",
+        "**Needs you**\n- 4: it reached its cost cap (spent: $4.00)",
+        "**Unchecked**\n- 3: pull request 30 has not been read",
+        "**Running**\n- 1: running",
+        "**Later**\n- 2 `Odd total`: waits for its turn",
+        "Costs are estimates.",
     ]
     assert await runner.ask("!issues", room=other) == overview
     assert await runner.ask("!issues", room=ROOM) == lists.NO_TASKS
     await chat.ledger.execute("UPDATE bridge_task_costs SET is_guess = true")
     guessed = await runner.ask("!issues")
-    assert "(cost: $3.00, a guess)" in guessed
-    assert guessed.endswith("Total cost: $7.00, a guess.")
+    assert guessed.startswith("`shop`: 4 issues, $7.00, a guess")
 
     status = await runner.ask("!status")
     assert "`issue 1`" in status
     await chat.ledger.execute("UPDATE bridge_issues SET reason = 'stopped' WHERE number = 1")
-    assert "- Issue 1: stopping" in await runner.ask("!issues")
+    assert "- 1: stopping" in await runner.ask("!issues")
     assert "Issue tasks that wait: 2." in status
     found = await listing.list_requests(chat.ledger, Query(now_ms=0, origin="issue"))
     assert found["ledgers"][listing.LEDGER]["rows"] == []

@@ -118,13 +118,13 @@ async def test_tasks_move_once_after_one_notice_whatever_fails(chat, backlog, ag
     assert await backlog.accept(1) == [Acceptance.OPEN]
 
     may_post.set()
-    await chat.wait_for(lambda: "tasks have ended" in str(agents.list_posts(ROOM)), "the summary")
+    await chat.wait_for(lambda: "Summary for" in str(agents.list_posts(ROOM)), "the summary")
     assert agents.starts == [("cody", 1), ("cody", 2), ("cody", 3)]
     _pause, notice, *results, summary = agents.list_posts(ROOM)
     assert "go to cody, starting with issue 1. They run here" in notice
     assert "Model: `Mini`" in notice
     assert len(results) == 3
-    assert "All 3 issue tasks have ended, 3 with a pull request." in summary
+    assert summary.count("[pull request ") == 3
     task = backlog.sent[0].chat.issue
     assert task == replace(task, project="shop", model="mini", mode_limit="plan", label="go")
     assert task.by_label
@@ -185,7 +185,7 @@ async def test_a_task_that_has_met_the_limit_moves_too(chat, backlog, faults, ag
     crashpoints.set_observer(lift_for_cody)
     await agents.start()
     await backlog.accept(1, 2, room_id=ROOM)
-    await chat.wait_for(lambda: "tasks have ended" in str(agents.list_posts(ROOM)), "the summary")
+    await chat.wait_for(lambda: "Summary for" in str(agents.list_posts(ROOM)), "the summary")
     await backlog.accept(3, room_id=ROOM)
     await backlog.see_started(1, 1, 2, 3)
     assert agents.starts == [("scout", 1), ("cody", 1), ("cody", 2), ("scout", 3)]

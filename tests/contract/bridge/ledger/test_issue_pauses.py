@@ -63,7 +63,7 @@ async def begin_next_day(chat):
 
 
 async def list_issues(chat):
-    command = await chat.write("!issues", room=DIRECT)
+    command = await chat.write("!issues all", room=DIRECT)
     return (await chat.wait_for_post(command, DIRECT))["content"]["body"]
 
 
@@ -76,7 +76,7 @@ async def test_a_paused_task_goes_on_in_its_conversation_with_its_cap(chat, back
     assert "ran `make`" in notice["content"]["body"]
     assert "!retry" not in notice["content"]["body"]
     assert len(backlog.list_posts()) == 1
-    assert f"Issue 1: paused {until}" in await list_issues(chat)
+    assert f"- 1: paused {until}" in await list_issues(chat)
 
     del backlog.scripts[1]
     await begin_next_day(chat)
@@ -87,7 +87,7 @@ async def test_a_paused_task_goes_on_in_its_conversation_with_its_cap(chat, back
     assert (second.chat.issue.starts, second.chat.issue.continues) == (True, True)
     assert "a command may have been cut off" in second.text
     assert second.text.endswith("Be brief.")
-    assert "Issue 1: [pull request 101]" in backlog.list_posts("has ended")[0]["body"]
+    assert "- 1: [pull request 101]" in backlog.list_posts("Summary for")[0]["body"]
 
 
 @pytest.mark.parametrize("budget", ["agent_budget", "sender_budget"])
@@ -98,7 +98,7 @@ async def test_a_task_is_paused_each_day_even_after_a_week(chat, backlog, totals
     totals[1] = 1_500_000
     await begin_next_day(chat)
     await chat.wait_for_row("SELECT cost = 1.5 FROM bridge_task_costs")
-    assert "Issue 1: running (cost: $1.50)" in await list_issues(chat)
+    assert "$1.50\n\n**Running**\n- 1: running" in await list_issues(chat)
     totals[1] = 2_000_000
     await chat.wait_for(lambda: len(backlog.list_posts(PAUSED)) == 2, "the second pause")
     await chat.wait_for_row(WAITS)
@@ -114,7 +114,7 @@ async def test_the_unprompted_budget_pauses_no_task_of_a_command(chat, backlog, 
     await backlog.accept(2)
     await chat.wait_for_row("SELECT cost FROM bridge_delegations")
     await pause(chat, backlog, totals)
-    assert "Issue 2: running" in await list_issues(chat)
+    assert "- 2: running" in await list_issues(chat)
     assert len(chat.agent.cancels) == 1
 
 
@@ -126,7 +126,7 @@ async def test_a_stop_ends_a_paused_task_and_its_follow_ups(chat, backlog, total
     await backlog.settle()
     await begin_next_day(chat)
     await backlog.see_started(1)
-    assert "Issue 1: stopped" in await list_issues(chat)
+    assert "- 1: stopped" in await list_issues(chat)
     stopped = await chat.ledger.fetchval("SELECT task FROM bridge_stopped_tasks")
     assert stopped == backlog.sent[0].chat.task
     assert await backlog.accept(1) == [Acceptance.CONTINUED]
@@ -136,7 +136,7 @@ async def test_a_bare_stop_says_how_to_end_a_paused_task(chat, backlog, totals):
     await pause(chat, backlog, totals)
     await chat.write("!stop", room=DIRECT)
     await chat.wait_for_post("1 issue task goes on. To stop one, reply", DIRECT)
-    assert "Issue 1: paused until" in await list_issues(chat)
+    assert "- 1: paused until" in await list_issues(chat)
 
 
 async def test_a_task_whose_issue_was_closed_meanwhile_does_not_go_on(chat, backlog, totals):
@@ -158,7 +158,7 @@ async def test_removing_its_label_ends_a_paused_task(chat, backlog, totals):
 async def test_a_task_that_waits_for_its_turn_after_the_reset_says_so(chat, backlog, totals):
     await pause(chat, backlog, totals)
     await chat.ledger.execute("UPDATE bridge_issues SET own_wait_until = now()")
-    assert "Issue 1: paused, and waits for its turn" in await list_issues(chat)
+    assert "- 1: paused, and waits for its turn" in await list_issues(chat)
 
 
 @pytest.mark.parametrize(("runs", "pauses"), [(1, 1), (2, 0)])

@@ -153,8 +153,8 @@ async def test_each_issue_has_one_quiet_result_and_all_have_one_summary(chat, ba
     assert not any(post.get("m.mentions", {}).get("user_ids") for post in results)
     assert {post["msgtype"] for post in results} == {"m.notice"}
     assert summary["m.mentions"] == {"user_ids": [ALICE]}
-    assert "All 3 issue tasks have ended, 1 with a pull request. Cost: $0.50." in summary["body"]
-    assert "Issue 15: not started, because the issue is closed" in summary["body"]
+    assert summary["body"].startswith("Summary for `app`: 3 issues, $0.50")
+    assert "1 with a closed issue." in summary["body"]
     assert "https://forge.test/112" in summary["formatted_body"]
 
     first = next(sent for sent in backlog.sent if sent.chat.issue.number == 12)
@@ -186,14 +186,13 @@ async def test_after_a_restore_only_the_forge_proves_that_there_is_no_pull_reque
     chat.agent.get = lose_task
     await chat.start(**SETTINGS)
     await backlog.settle()
-    (summary,) = backlog.list_posts("issue tasks have ended")
-    head, _, *lines = summary["body"].splitlines()
-    assert "ended, 2 with a pull request and 1 with an unknown outcome." in head
-    assert lines == [
-        "- Issue 2: no pull request: its outcome is unknown",
-        "- Issue 3: its outcome is unknown, and it may have a pull request",
-        "- Issue 1: pull request 101, but it is unknown whether the task has finished",
-        "- Issue 4: pull request 104, but it is unknown whether the task has finished",
+    (summary,) = backlog.list_posts("Summary for")
+    assert summary["body"].splitlines()[2:] == [
+        "**Needs you**",
+        "- 1: it has pull request 101, but whether it has finished is unknown",
+        "- 2: its outcome is unknown, and it has no pull request",
+        "- 3: its outcome is unknown, and it may have a pull request",
+        "- 4: it has pull request 104, but whether it has finished is unknown",
     ]
 
 
@@ -208,8 +207,7 @@ async def test_a_lost_result_stays_unknown_if_the_agent_is_offline(chat, backlog
     await chat.start(**SETTINGS)
     await backlog.accept(1, 2)
     await backlog.settle()
-    assert backlog.list_posts("All 2 issue tasks have ended, 2 with an unknown outcome.")
-    assert not backlog.list_posts("no pull request")
+    assert backlog.list_posts("Summary for")[0]["body"].count("it may have a pull request") == 2
 
 
 async def test_an_open_task_or_a_full_backlog_takes_no_issue(chat, backlog, monkeypatch):
@@ -341,7 +339,7 @@ async def test_only_tasks_by_label_wait_for_the_unprompted_budget(chat, backlog)
     await chat.ledger.execute("UPDATE bridge_issues SET accepted_at = now() - interval '8 days'")
     await backlog.settle()
     assert len(backlog.list_posts("waited for a week, and will not start: 5.")) == 1
-    assert "Issue 4: not started, because its label" in backlog.list_posts()[-1]["body"]
+    assert "1 withdrawn." in backlog.list_posts()[-1]["body"]
 
 
 async def test_a_task_needs_its_owner_and_an_agent_that_takes_issues(chat, backlog):
@@ -361,7 +359,7 @@ async def test_retries_continue_the_task_in_its_conversation(chat, backlog):
     await backlog.accept(1, instructions="Be brief.")
     await make_due(chat)
     await backlog.settle()
-    assert len(backlog.list_posts("has ended")) == 1
+    assert len(backlog.list_posts("Summary for")) == 1
     notice = chat.find_posts("It failed.", DIRECT)[-1]
     await chat.ask("!retry", room=DIRECT, **reply(notice["event_id"]))
     await backlog.settle()
@@ -393,7 +391,7 @@ async def test_a_stopped_task_stays_stopped_until_a_command_continues_it(chat, b
     await chat.write("!stop", room=DIRECT, **reply(await chat.wait_for_question()))
     await backlog.settle()
     assert await chat.ledger.fetchval("SELECT reason FROM bridge_issues") == Ending.STOPPED
-    assert not backlog.list_posts("has ended")
+    assert not backlog.list_posts("Summary for")
     backlog.scripts = {}
     assert await backlog.accept(1) == [Acceptance.CONTINUED]
     await backlog.settle()

@@ -204,7 +204,7 @@ async def test_a_task_that_keeps_failing_while_others_work_ends(chat, backlog, f
     assert len(backlog.list_posts("Issue 1: I gave up")) == 1
     assert len(backlog.list_posts("Opened it.")) == others
     assert len(backlog.list_posts(WAIT)) <= 2
-    assert "Issue 1: not started, because it kept failing" in backlog.list_posts()[-1]["body"]
+    assert "- 1: not started, because it kept failing" in backlog.list_posts()[-1]["body"]
 
 
 async def test_a_task_alone_outlasts_an_outage_and_kills(chat, backlog, faults):

@@ -254,8 +254,7 @@ async def test_a_tasks_cost_includes_the_replies_to_it(chat, backlog):
     await chat.ask("And the tests?", room=DIRECT, **reply(result["event_id"]))
     await chat.ledger.execute(PURGE)
     await chat.write("!issues", room=DIRECT)
-    overview = (await chat.wait_for_post("Issue tasks:", DIRECT))["content"]["body"]
-    name = result["content"]["body"].partition(":")[0]
-    (line,) = (line for line in overview.splitlines() if f"{name}:" in line)
-    assert line.endswith("(cost: $1.00)")
-    assert "Total cost: $1.50." in overview
+    assert await chat.wait_for_post("2 issues, $1.50", DIRECT)
+    number = result["content"]["body"].partition(":")[0].split()[-1]
+    await chat.write(f"!issues {number}", room=DIRECT)
+    assert await chat.wait_for_post("with replies and follow-up turns: $1.00", DIRECT)

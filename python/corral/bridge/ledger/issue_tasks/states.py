@@ -251,7 +251,9 @@ def _judge_ending(task: IssueTask) -> Status:
         replied = Status(State.REPLIED, "it replied without a pull request")
         return _OUTCOMES.get(task.outcome, replied)
     if state is State.UNKNOWN and not task.pull_number:  # the forge has none
-        state = State.FAILED
+        return Status(
+            State.FAILED, f"{issue_texts.describe_ending(task)}, and it has no pull request"
+        )
     return Status(state, issue_texts.describe_ending(task))
 
 
