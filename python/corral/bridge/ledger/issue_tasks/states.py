@@ -250,11 +250,10 @@ def _judge_ending(task: IssueTask) -> Status:
     if task.reason == Reason.ANSWERED:
         replied = Status(State.REPLIED, "it replied without a pull request")
         return _OUTCOMES.get(task.outcome, replied)
-    if state is State.UNKNOWN and not task.pull_number:  # the forge has none
-        return Status(
-            State.FAILED, f"{issue_texts.describe_ending(task)}, and it has no pull request"
-        )
-    return Status(state, issue_texts.describe_ending(task))
+    words = issue_texts.describe_ending(task)
+    if state is State.UNKNOWN and not task.pull_number:  # the forge has said so
+        return Status(State.FAILED, f"{words}, and it has no pull request")
+    return Status(state, words)
 
 
 def judge_pull(name: str, pull: PullFacts | None, follow_up: FollowUp = FollowUp.NONE) -> Status:
