@@ -79,7 +79,7 @@ async def test_a_task_that_waits_for_a_retry_or_an_answer_does_not_run(chat, bac
     await chat.wait_for_row("SELECT true FROM bridge_delegations WHERE retry_at IS NOT NULL")
     await chat.wait_for_row("SELECT true FROM bridge_delegations WHERE state = 'awaiting_input'")
     text, _ = await ask(chat, "!issues")
-    assert "**Needs you**\n- 2: it waits for your answer\n\n**Later**\n- 1: waits until" in text
+    assert "**Needs you**\n- 2: it waits for your approval\n\n**Later**\n- 1: waits until" in text
     assert text.endswith("because the model's usage limit is reached")
 
 

@@ -240,13 +240,13 @@ def _judge_ended(task: IssueTask, forge: ForgeFacts) -> Status:
 
 def _judge_ending(task: IssueTask) -> Status:
     """Return how the task itself has ended, whatever has become of its pull request."""
+    if task.pull_check == PullCheck.FOUND:
+        return Status(State.UNKNOWN, "its outcome is unknown")
     state = _ENDINGS.get(task.reason or "", State.FAILED)
     if state.section is Section.FINISHED:
         return Status(state, issue_texts.describe_ending(task))
     if is_pull_unknown(task):
         return Status(State.UNKNOWN, "its outcome is unknown, and it may have a pull request")
-    if task.pull_check == PullCheck.FOUND:
-        return Status(State.UNKNOWN, "its outcome is unknown")
     if task.reason == Reason.ANSWERED:
         replied = Status(State.REPLIED, "it replied without a pull request")
         return _OUTCOMES.get(task.outcome, replied)
