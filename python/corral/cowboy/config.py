@@ -16,10 +16,17 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validat
 from corral.core.flag import Flag
 from corral.core.system import sockets
 from corral.core.wire import attachments
+from corral.cowboy.branch_settings import BranchPrefix
 from corral.cowboy.cost_settings import ModelPrice, TaskCostMax
 from corral.cowboy.label_settings import IssueLabel, IssueOwner
 from corral.cowboy.strictjson import KeyPathError, Problem, RefusedError, parse, read_text
-from corral.runner.protocol.names import DEFAULT_PROJECT, NAME_PART, NAME_PATTERN, is_name
+from corral.runner.protocol.names import (
+    BRANCH_PREFIX,
+    DEFAULT_PROJECT,
+    NAME_PART,
+    NAME_PATTERN,
+    is_name,
+)
 
 FILE_NAME = "sources.json"
 FILE_MAX_BYTES = 1024 * 1024
@@ -240,6 +247,7 @@ class Project(_Model):
         description="Where clones start, such as `main` or `origin/main`; empty for the "
         "repository's current branch, as the server has it.",
     )
+    branch_prefix: BranchPrefix = BRANCH_PREFIX
     copy_ignored: tuple[Annotated[Text, AfterValidator(_inner_path)], ...] = Field(
         default=(),
         max_length=100,
@@ -325,6 +333,8 @@ class Project(_Model):
         for key in ("base_branch", "copy_ignored", "check", "token_env"):
             if getattr(self, key) and self.checkout == "shared":
                 raise KeyPathError((key,), 'needs checkout = "clone"')
+        if self.branch_prefix != BRANCH_PREFIX and self.checkout == "shared":
+            raise KeyPathError(("branch_prefix",), 'needs checkout = "clone"')
         for key in ("issue_label", "forge_comments"):
             if getattr(self, key) and not self.token_env:
                 raise KeyPathError((key,), "needs token_env")

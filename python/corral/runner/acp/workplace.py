@@ -34,6 +34,7 @@ from corral.runner.projects.projects import (
 )
 from corral.runner.protocol.forge_route import ForgeRoute, find_upstream
 from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.protocol.names import apply_prefix
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import escape
 from corral.runner.replies.redaction import Secrets
@@ -66,6 +67,7 @@ _CLONE_FOR_AGENT = (
     "Note from the chat system: your working directory is a separate clone of the user's "
     "repository. This was its state when it was made. {note}"
 )
+_RENAMED = "Note from the chat system: your branch {old} is now named {new}."
 _SANDBOX_FOR_AGENT = (
     "Note from the chat system: you run in a sandbox, {network}. You can write your "
     "working directory, a private home and a private /tmp. The user's home, with its tools, logins "
@@ -253,9 +255,10 @@ class Workplace:
             self.add_note(f"Note from the chat system: {_MOVED}")
             self._has_moved = True
         if self.location.branch and self._holding is None:
-            self._holding = await self._projects.take_over(self.channel, self.location)
-            self.location = self.location._replace(branch=self._holding.branch)
+            holding = await self._projects.take_over(self.channel, self.location)
             self._follow_clone(self._projects)
+            self._holding = await self._follow_prefix(self._projects, holding)
+            self.location = self.location._replace(branch=self._holding.branch)
             if work := self._holding.news:
                 transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
         note = await self._projects.prepare(self.channel, self.location, is_chosen=is_chosen)
@@ -416,6 +419,18 @@ class Workplace:
         self.roots[:] = [clone, self.root]
         if self.workspace is not None:
             self.workspace.root = self.root
+
+    async def _follow_prefix(self, projects: Projects, holding: Holding) -> Holding:
+        """Give the branch the project's `branch_prefix`, unless it has been pushed."""
+        wanted = apply_prefix(holding.branch, self._project or {})
+        if self._project is None or wanted == holding.branch:
+            return holding
+        from corral.runner.forge.branch_prefixes import rename_branch
+
+        renamed = await rename_branch(projects, self.channel, self.location, holding, wanted)
+        if renamed != holding and os.path.lexists(self.directory):  # noqa: ASYNC240  no threads
+            self.keep_note(_RENAMED.format(old=holding.branch, new=wanted))
+        return renamed
 
     def narrow_network(self, network: NetworkPlan) -> NetworkPlan:
         """Return what the agent's network leaves to the conversation, in its current project."""

@@ -15,6 +15,7 @@ In the runner:
     setup          finds a project's forge, repository and token
     push_reports   ends each message with a line about its pushes
     reporting      asks the forge for that line, and for an issue task's pull request
+    branch_prefixes renames an unpushed branch after its project's `branch_prefix`
     child_calls    asks it through a child process, which reads a request of `child_messages`
 
 In both:

@@ -26,7 +26,8 @@ def is_branch_name(name: str) -> bool:
 def find_stem(branch: str) -> str:
     """Return a branch's *stem*, which is `corral/ID` for that branch and for `corral/ID-…`.
 
-    Each conversation has one stem, and the right to push is granted by stem.
+    Each conversation has one stem, and the right to push is granted by stem. A project's
+    `branch_prefix` stands in place of `corral/`, and has no hyphen.
     """
     return branch.partition("-")[0]
 

@@ -7,7 +7,7 @@ linked worktrees store absolute paths. One conversation at a time holds each clo
 from dataclasses import dataclass
 
 from corral.runner.protocol.messages import PrepareRequest
-from corral.runner.protocol.names import session_id
+from corral.runner.protocol.names import BRANCH_PREFIX, session_id
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.storage.records import Record
@@ -81,7 +81,7 @@ def read_lineage(channel: Channel) -> Lineage:
 
 
 def name_branch(channel: Channel) -> str:
-    return f"corral/{channel.directory.name[:8]}"
+    return BRANCH_PREFIX + channel.directory.name[:8]
 
 
 def _read_first(channel: Channel) -> str:

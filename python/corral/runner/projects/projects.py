@@ -26,7 +26,7 @@ from corral.runner.projects.lineage import (
 )
 from corral.runner.projects.rights import find_denial
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
-from corral.runner.protocol.names import DEFAULT_PROJECT
+from corral.runner.protocol.names import DEFAULT_PROJECT, apply_prefix
 from corral.runner.protocol.orders import Order
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import Choice, escape, find_choice, format_choices
@@ -80,6 +80,9 @@ class Projects:
         choice = find_choice(self._list_choices(), answer or "")
         return choice.value if choice else None
 
+    def has_token(self, project: str) -> bool:
+        return project in self._plan.forges
+
     def locate(self, channel: Channel, request: PrepareRequest) -> Location:
         """Return where this request runs."""
         order = request.order
@@ -101,7 +104,10 @@ class Projects:
             is_chosen = is_choice(request) and self.find_name(order.project)
             if is_chosen or not has_clone:
                 return shared
-        return Location(name, checkout, lineage.read_holding(name).branch, first)
+        branch = lineage.read_holding(name).branch
+        if _read_name(channel) != name and not os.path.lexists(checkout):
+            branch = apply_prefix(branch, project)  # as it will be named
+        return Location(name, checkout, branch, first)
 
     def locate_clone(self, channel: Channel, project: str, first_session: str) -> Path:
         """A session from a clone with a long path gets the replacement there, or it would end."""

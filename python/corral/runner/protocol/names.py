@@ -1,12 +1,15 @@
 """The names of agents, sources, projects and sessions."""
 
 import re
+from collections.abc import Mapping
+from typing import Any
 
 from corral.core.ids import hex_id
 
 NAME_PART = r"[a-z][a-z0-9-]{0,30}"
 NAME_PATTERN = f"^{NAME_PART}$"
 DEFAULT_PROJECT = "default"  # in `!project`, it stands for `default_project`
+BRANCH_PREFIX = "corral/"  # unless the project sets another
 CLONES_FOLDER = "clones"
 CHECK_CLONE_PREFIX = "ci-"  # of the clone in which a check runs
 CHECK_HOME = "check"  # in the folder of each home, the one that its checks have
@@ -35,5 +38,19 @@ def source_of(turn: str) -> str:
 
 
 def is_corrals_branch(name: str) -> bool:
-    """Whether this is a conversation's branch, `corral/ID` or `corral/ID-…`."""
-    return re.fullmatch(r"corral/[0-9a-f]{8}(-.*)?", name) is not None
+    """Whether this is a conversation's branch, `corral/ID` or `corral/ID-…`, with any prefix.
+
+    Under another prefix, an id has a letter, so that `release/20240101` is not taken for one.
+    """
+    match = re.fullmatch(r"([^-]+/)([0-9a-f]{8})(-.*)?", name)
+    return match is not None and (match[1] == BRANCH_PREFIX or not match[2].isdigit())
+
+
+def apply_prefix(branch: str, project: Mapping[str, Any]) -> str:
+    """Return a conversation's branch as a project with these settings would name it."""
+    prefix: str = project.get("branch_prefix") or BRANCH_PREFIX
+    stem, hyphen, suffix = branch.partition("-")
+    ident = stem.rpartition("/")[2]
+    if prefix != BRANCH_PREFIX and ident.isdigit():
+        ident = "a" + ident[1:]
+    return prefix + ident + hyphen + suffix

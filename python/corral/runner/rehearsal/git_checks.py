@@ -109,8 +109,8 @@ async def check_signing(stage: Stage) -> Result | None:
         return None
     text = (
         "You sign your commits, and the agent does not. If the server requires signatures, it "
-        "will refuse the push or the merge, which a dry run does not show. Exempt the branches "
-        "corral/* from that rule, and sign before you merge: git rebase --force-rebase -S BASE"
+        "will refuse the push or the merge, which a dry run does not show. Exempt the agent's "
+        "branches from that rule, and sign before you merge: git rebase --force-rebase -S BASE"
     )
     return Result("signed commits", True, [Need(text)], is_warning=True)
 

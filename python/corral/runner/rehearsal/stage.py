@@ -35,7 +35,7 @@ from corral.runner.projects.repositories.repository import (
     read_repository,
 )
 from corral.runner.protocol.messages import PrepareRequest
-from corral.runner.protocol.names import OWNER_HOME
+from corral.runner.protocol.names import OWNER_HOME, apply_prefix
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.sandbox import temporary
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
@@ -160,8 +160,8 @@ async def open_stage(setup: Setup, show: Callable[[bytes], None]) -> AsyncIterat
             setup, setup.channels / f"checkouts-{setup.agent}" / setup.source, launcher
         )
         clone = _match_length(folder, chats.locate(setup.project, channel.directory.name))
-        location = Location(setup.project, clone, name_branch(channel))
         project = setup.plan.projects[setup.project]
+        location = Location(setup.project, clone, apply_prefix(name_branch(channel), project))
         forge = setup.plan.forges.get(setup.project)
         request = CloneRequest(
             project, clone, location.branch, forge=forge, find_identity=find_identity

@@ -64,6 +64,11 @@ def drop_foreign(home: Path, entries: Sequence[Entry]) -> list[Entry]:
     return [entry for entry in entries if find_stem(entry.branch) not in foreign]
 
 
+def has_attempts(homes: Path, stem: str) -> bool:
+    """Whether any of the home directories in this folder has logged a push to the stem."""
+    return any(_locate_journal(home, stem).exists() for home in homes.glob("*"))
+
+
 def read_history(route: ForgeRoute, stem: str) -> list[Entry]:
     """Return the logged pushes to the branches with the prefix `stem`, such as `corral/ID`.
 

@@ -17,6 +17,7 @@ from corral.runner.forge.reporting import push_texts
 from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.projects.lineage import read_lineage
 from corral.runner.projects.repositories.git import Git
+from corral.runner.protocol.names import apply_prefix
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
@@ -36,7 +37,7 @@ async def find_pulls(
     route = plan.forges.get(query.project)
     if route is None or identify_repository(route) != query.repository:
         return unknown
-    branches = [_list_branches(channel, query.project) for channel in channels]
+    branches = [_list_branches(plan, channel, query.project) for channel in channels]
     search = PullSearch(route, branches, FORGE_TIMEOUT_S)
     timeout_s = START_TIMEOUT_S + FORGE_TIMEOUT_S
     found = await call_child(git, _CHILD, search, list[Result | None], timeout_s)
@@ -46,8 +47,12 @@ async def find_pulls(
     return PullReport(found)
 
 
-def _list_branches(channel: Channel, project: str) -> list[str]:
-    """Return the branch of a conversation's clone, and then the latest that it has pushed."""
+def _list_branches(plan: AcpPlan, channel: Channel, project: str) -> list[str]:
+    """Return the branch of a conversation's clone, and then the latest that it has pushed.
+
+    Without a record, the clone's may have had the project's prefix or the default one.
+    """
     own = read_lineage(channel).read_holding(project).branch
     entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL))
-    return list(dict.fromkeys([own, *push_texts.list_branches(entries)]))[:BRANCHES_MAX]
+    prefixed = apply_prefix(own, plan.projects.get(project, {}))
+    return list(dict.fromkeys([own, prefixed, *push_texts.list_branches(entries)]))[:BRANCHES_MAX]

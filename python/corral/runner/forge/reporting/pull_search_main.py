@@ -34,12 +34,12 @@ async def search_pulls(search: PullSearch) -> list[Result | None]:
 async def _find_pull(
     forge: Forge, branches: Sequence[str], open_pulls: Sequence[Pull]
 ) -> Pull | None:
-    """Return the latest open pull request of the first branch's stem, or else an ended one."""
-    stem = find_stem(branches[0])
-    own = [pull for pull in open_pulls if not pull.is_fork and find_stem(pull.branch) == stem]
+    """Return the latest open pull request of the branches' stems, or else an ended one."""
+    stems = list(map(find_stem, branches))
+    own = [pull for pull in open_pulls if not pull.is_fork and find_stem(pull.branch) in stems]
     if own:
         return max(own, key=lambda pull: pull.number)
-    for branch in dict.fromkeys([*branches, stem]):
+    for branch in dict.fromkeys([*branches, *stems]):
         if pull := await forge.find_pull(branch):
             return pull
     return None

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
+from corral.runner.projects.clones import repository_guides
 from corral.runner.projects.clones.bases import Base, Start
 from corral.runner.projects.clones.clone_requests import CloneRequest, SourceError
 from corral.runner.projects.clones.identities import complete_identity
@@ -113,6 +114,7 @@ class _Builder:
         await self._copy_safeguards()
         self._describe_ignored()
         await self._describe_absent()
+        await self._describe_guides()
         listing = await self._git.run_in(self._directory, *git_settings.LIST_SETTINGS)
         seen_by_agent = git_settings.parse_settings(listing)
         self._describe_lost(seen_by_agent)
@@ -124,6 +126,12 @@ class _Builder:
         manifest = Manifest(note, self._ignored.copied, plain_words, target, self._request.session)
         write_manifest(self._request.checkout, manifest)
         return " ".join(self._sentences)
+
+    async def _describe_guides(self) -> None:
+        """Tell the model of the templates and guides for the pull requests that it can open."""
+        if forge := self._request.forge:
+            listing = await self._run("ls-files", "-z", "--", *repository_guides.PATHSPECS)
+            self._for_model += repository_guides.describe_guides(forge["kind"], listing.split("\0"))
 
     def _find_base(self) -> str:
         """Return a ref of the source, or HEAD if that is on no branch with commits."""
@@ -252,7 +260,7 @@ class _Builder:
     async def _hide_private_refs(self, private: PrivateWork) -> None:
         """Leave no name of the source's own branches in the refs, in HEAD or in the settings."""
         is_named = bool(self._request.project.get("base_branch"))
-        await private.select_refs(self._base, is_named=is_named)
+        await private.select_refs(self._base, self._request.branch, is_named=is_named)
         head = _shorten(self._base) if is_named else self._request.branch
         self._clone.link_ref("HEAD", f"refs/heads/{head}")
         sections = {f"branch.{name}" for name in private.local_branches}

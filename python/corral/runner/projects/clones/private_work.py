@@ -10,7 +10,7 @@ import contextlib
 import hashlib
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from corral.runner.projects.clones.published_packs import PublishedPack
 from corral.runner.projects.repositories.fetching import (
@@ -72,8 +72,11 @@ class PrivateWork:
         self._git_directory = clone.directory / ".git"
         self._private_refs = {f"{PRIVATE_REFS}/HEAD"}  # the only one that is added later
 
-    async def select_refs(self, base: str, *, is_named: bool) -> None:
-        """Keep what the server has, and the source's ref `base` if `base_branch` names it."""
+    async def select_refs(self, base: str, branch: str, *, is_named: bool) -> None:
+        """Keep what the server has, and the source's ref `base` if `base_branch` names it.
+
+        `branch` is the conversation's.
+        """
         source = self._source
         if base in source.refs:
             base = source.refs[base].target or base
@@ -89,7 +92,8 @@ class PrivateWork:
             wanted[base] = source.refs[base].commit
         for name, commit in list(wanted.items()):
             wanted[f"{CLONED_REFS}/{name.removeprefix('refs/')}"] = commit
-        wanted.pop("refs/heads/corral", None)  # git cannot have both that and `corral/ID`
+        for folder in PurePosixPath(branch).parents:  # git cannot have `corral` and `corral/ID`
+            wanted.pop(f"refs/heads/{folder}", None)
         self.local_branches = list(_strip_prefix(wanted, "refs/heads/"))
         await self._replace_refs(wanted)
         shutil.rmtree(self._git_directory / "logs", ignore_errors=True)

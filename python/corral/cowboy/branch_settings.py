@@ -1,0 +1,40 @@
+"""The type of a project's setting `branch_prefix`."""
+
+import re
+from typing import Annotated, Final
+
+from pydantic import AfterValidator, Field
+
+from corral.core.flag import Flag
+
+_FOLDER: Final = re.compile(r"\w+(\.\w+)*(?<!\.lock)", re.ASCII)
+_RESERVED: Final = ("refs", "heads", "remotes", "tags", "origin", "upstream", "HEAD")
+
+
+def _check_prefix(prefix: str) -> str:
+    """A hyphen ends the part of a branch's name by which pushes are allowed, in every release."""
+    folders = prefix.removesuffix("/").split("/")
+    if not (prefix.endswith("/") and all(map(_FOLDER.fullmatch, folders))):
+        raise ValueError(
+            "must be like feature/ or bots/ai_1/: it ends with a slash, and has no hyphen or space"
+        )
+    if folders[0] in _RESERVED:
+        raise ValueError(f"must not begin with {folders[0]}/, which git would read as another ref")
+    return prefix
+
+
+BranchPrefix = Annotated[
+    str,
+    Field(
+        max_length=100,
+        description="What the name of each new branch begins with. It has letters, digits, `_`, "
+        "`.` and `/`, and ends with `/`.",
+        examples=["feature/"],
+    ),
+    AfterValidator(_check_prefix),
+    Flag(
+        "--project-branch-prefix",
+        "begin the names of its branches with this, such as shop=feature/; default: corral/",
+        metavar="NAME=PREFIX",
+    ),
+]
