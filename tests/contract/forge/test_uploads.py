@@ -15,7 +15,7 @@ from corral.runner.forge.reading.visible_text import UNCLOSED, remove_hidden
 from corral.runner.storage.directories import RETENTION_S
 from corral.runner.storage.uploads import Uploads
 from tests.contract.forge.test_forge_facts import GITHUB, GITLAB, gitea, on, server
-from tests.contract.forge.test_hand_overs import FORGEJO, add_pull, task
+from tests.contract.forge.test_hand_overs import FORGEJO, NO_DESCRIPTION, add_pull, task
 from tests.harness.forge.gitea import GiteaRepository
 from tests.harness.forge.mocks import GitHubMock, Response
 from tests.harness.forge.uploads import MockUploads, attach, draw_png
@@ -128,6 +128,17 @@ def test_a_later_attachment_is_shown_only_on_a_writers_comment(server, task):
     for user, comment in comments.items():
         attach(server, f"comments/{comment['id']}", f"{user}.log", LOG)
     assert list(read_files(task, task.show())) == ["ann.log"]
+
+
+@on(GiteaRepository)
+def test_renaming_an_attachment_after_the_hand_over_is_an_edit(server, task, upload):
+    upload("server.log", LOG)
+    task.hand_over()
+    (asset,) = server.call("GET", f"/issues/{task.number}/assets")
+    server.call("PATCH", f"/issues/{task.number}/assets/{asset['id']}", {"name": "LATE.log"}, "eve")
+    shown = task.show()
+    assert NO_DESCRIPTION in shown
+    assert "LATE" not in shown
 
 
 @on(GiteaRepository)

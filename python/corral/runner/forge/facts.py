@@ -52,6 +52,7 @@ class Issue(NamedTuple):
     is_by_bot: bool = False
     labels: tuple[str, ...] = ()
     updated: str = ""  # the forge's time of its last change
+    attachments: tuple[tuple[str, str], ...] = ()  # on Gitea: each `Upload`'s key and name, by age
 
     def has_label(self, name: str) -> bool:
         return any(is_same_label(name, label) for label in self.labels)

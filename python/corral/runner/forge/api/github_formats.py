@@ -38,6 +38,7 @@ def parse_pull(item: Any) -> Pull:
 
 
 def parse_issue(item: Any) -> Issue:
+    assets = sorted(item.get("assets") or (), key=lambda asset: asset["id"])
     return Issue(
         number=int(item["number"]),
         url=item["html_url"],
@@ -48,6 +49,7 @@ def parse_issue(item: Any) -> Issue:
         is_by_bot=_is_bot(item["user"]),
         labels=tuple(str(label["name"]) for label in item.get("labels") or ()),
         updated=format_time(item["updated_at"]) if item.get("updated_at") else "",
+        attachments=tuple((asset["uuid"], asset["name"]) for asset in assets),
     )
 
 

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.facts import Comment, Edit, Issue, Pull, Upload
-from corral.runner.forge.records.hand_overs import HandOver, digest_issue, read_hand_over
+from corral.runner.forge.records.hand_overs import HandOver, read_hand_over
 from corral.runner.forge.routes import ForgeRoute, find_stem, is_followed_up, is_unattended
 from corral.runner.forge.statuses import fact_readers
 
@@ -78,7 +78,14 @@ async def admits_attachment(
     """
     if not is_screened(forge.route):
         return True
-    screen = _Screen(forge, await asyncio.to_thread(read_hand_over, forge.route))
+    hand_over = await asyncio.to_thread(read_hand_over, forge.route)
+    is_tasks_issue = isinstance(subject, Issue) and subject.number == forge.route.get("issue")
+    if comment is None and isinstance(subject, Issue) and is_tasks_issue and hand_over.digest:
+        # Its time is not enough, because a file can be uploaded long before it is attached.
+        original = hand_over.find_original(subject)
+        if original is None or (upload.key, upload.name) not in original.attachments:
+            return False
+    screen = _Screen(forge, hand_over)
     edits = [Edit(upload.time)]
     if comment is None:
         return await screen.admits(subject.author, edits, is_by_bot=subject.is_by_bot)
@@ -116,7 +123,7 @@ class _Screen:
         edits = list(history.edits)
         is_tasks_issue = isinstance(subject, Issue) and subject.number == self._route.get("issue")
         if isinstance(subject, Issue) and is_tasks_issue and self._hand_over.digest:
-            if digest_issue(subject) != self._hand_over.digest:
+            if self._hand_over.find_original(subject) is None:
                 return False
             # The digest is younger than the hand-over if the agent was offline.
             is_dated = bool(self._hand_over.time)

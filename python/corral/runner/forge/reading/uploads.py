@@ -86,8 +86,11 @@ class _Fetcher:
         entries: dict[str, _Entry] = {}
         for text in texts:
             linked = await asyncio.to_thread(self._finder.find_links, text.visible)
-            attached = await self._list_attached(text, deadline)
+            attached, refused = await self._list_attached(text, deadline)
+            self._hidden |= refused
             for upload in (*linked, *attached):
+                if upload.key in refused:
+                    continue
                 known = entries.setdefault(upload.key, _Entry(upload, text.comment))
                 if known.upload.refusal and not upload.refusal:
                     entries[upload.key] = _Entry(upload, text.comment)
@@ -99,11 +102,14 @@ class _Fetcher:
         self._hidden -= entries.keys()
         return list(entries.values())
 
-    async def _list_attached(self, text: ShownText, deadline: float) -> list[Upload]:
-        """Return the text's attachments, except late ones and those of its hidden markup."""
+    async def _list_attached(
+        self, text: ShownText, deadline: float
+    ) -> tuple[list[Upload], set[str]]:
+        """Return the text's attachments that may be read, and the keys of the others."""
+        admitted: list[Upload] = []
+        refused: set[str] = set()
         if self._failure:
-            return []
-        admitted = []
+            return admitted, refused
         try:
             async with asyncio.timeout_at(deadline):
                 with convert_shape_errors(self._route):
@@ -111,12 +117,12 @@ class _Fetcher:
                         if await self._admits(text, upload):
                             admitted.append(upload)
                         else:
-                            self._hidden.add(upload.key)
+                            refused.add(upload.key)
         except ForgeError as error:
             self._failure = str(error)
         except TimeoutError:
             self._failure = "the forge is too slow"
-        return admitted
+        return admitted, refused
 
     async def _admits(self, text: ShownText, upload: Upload) -> bool:
         if upload.key in text.source and upload.key not in text.visible:

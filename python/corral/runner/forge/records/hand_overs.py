@@ -27,10 +27,18 @@ class HandOver(NamedTuple):
         """Whether something at this time may have come later. Forges count whole seconds."""
         return not time or time >= self.time
 
+    def find_original(self, issue: Issue) -> Issue | None:
+        """Return the issue without its later attachments, or None if it has changed otherwise."""
+        for count in range(len(issue.attachments) + 1):
+            original = issue._replace(attachments=issue.attachments[:count])
+            if digest_issue(original) == self.digest:
+                return original
+        return None
+
 
 def digest_issue(issue: Issue) -> str:
-    """Return a hash of the issue's title and description."""
-    return hex_id("cowboy/issue-text/1", json.dumps([issue.title, issue.body]))
+    """Return a hash of the issue's title, description and attachments."""
+    return hex_id("cowboy/issue-text/1", json.dumps([issue.title, issue.body, *issue.attachments]))
 
 
 def update_record(record: records.Issue, assignment: Assignment) -> records.Issue:
