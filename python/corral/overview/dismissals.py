@@ -12,13 +12,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.core.errors import StorageError
+from corral.overview.tracing import BRIDGE, TAMQ
 
 NAME: Final = "dismissed.json"
 KEPT_MAX: Final = 500  # per service; a query carries them all
 
 TASKS: Final = "tasks"
+ISSUES: Final = "issues"  # they need attention for weeks, so other requests must not displace them
 
-Dismissed = dict[str, list[str]]  # the keys of `Query.dismissed`, by service or under `TASKS`
+Dismissed = dict[str, list[str]]  # the keys of `Query.dismissed`, by service, `TASKS` or `ISSUES`
 
 
 def locate_file(directories: Sequence[Path], variables: Mapping[str, str]) -> Path:
@@ -39,6 +41,12 @@ def read_dismissed(file: Path | None) -> Dismissed:
         return {}
 
 
+def list_keys(dismissed: Dismissed, service: str) -> list[str]:
+    """Return the keys that can match a service's requests."""
+    shared = {BRIDGE: (TASKS, ISSUES), TAMQ: ()}.get(service, (TASKS,))
+    return [key for name in (service, *shared) for key in dismissed.get(name, ())]
+
+
 def add_dismissed(file: Path, messages: Sequence[Mapping[str, Any]]) -> None:
     """`messages` are rows of `corral messages`. Raises `StorageError`."""
     dismissed = read_dismissed(file)
@@ -46,7 +54,7 @@ def add_dismissed(file: Path, messages: Sequence[Mapping[str, Any]]) -> None:
         state = message["state"]
         keys = [(message["service"], f"{message['id']} {state}")]
         if issue := message["issue"]:
-            keys.append((message["service"], f"{issue['task_id']} {issue['state']}"))
+            keys.append((ISSUES, f"{issue['task_id']} {issue['state']}"))
         if task_id := message["task_id"]:  # the services may name the same ending differently
             keys.append((TASKS, f"{task_id} {state}" if message["open"] else task_id))
         for name, key in keys:

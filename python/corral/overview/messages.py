@@ -18,7 +18,7 @@ from typing import Any, Final
 from corral.core.diagnosis.listing import Query, Row, State, format_issue_status
 from corral.core.text import printable
 from corral.core.wire.costs import format_cost
-from corral.overview.dismissals import TASKS, Dismissed, read_dismissed
+from corral.overview.dismissals import Dismissed, list_keys, read_dismissed
 from corral.overview.filters import make_cursor
 from corral.overview.hops import format_ms
 from corral.overview.readers import Readers
@@ -152,7 +152,7 @@ class Messages:
             floor_ms = last_row["at_ms"]
         query = replace(
             query,
-            dismissed=[*self._dismissed.get(service, ()), *self._dismissed.get(TASKS, ())],
+            dismissed=list_keys(self._dismissed, service),
             floor_ms=floor_ms,
             without=list(left_out),
         )

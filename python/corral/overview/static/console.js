@@ -80,7 +80,8 @@ const qualify = (text, data) => `${text}${Object.keys(data.unavailable).length ?
 const count = (n, noun) => `${n.toLocaleString()} ${noun}${n === 1 ? "" : "s"}`;
 
 function table(kind, columns, rows) {
-  const cells = (row) => Object.entries(columns).map(([label, cell]) => h("td", { "data-label": label }, cell(row) ?? "–"));
+  const cells = (row) => Object.entries(columns).map(([label, cell]) =>
+    h(cell(row) == null ? "td.none" : "td", { "data-label": label }, cell(row) ?? "–"));
   return h("div.card", {}, h(kind, {},
     h("thead", {}, h("tr", {}, Object.keys(columns).map((label) => h("th", { scope: "col" }, label)))),
     h("tbody", {}, rows.map((row) => h("tr", {}, cells(row))))));
@@ -118,7 +119,7 @@ function requestTable(messages, last = { Duration: (m) => formatDuration(m.durat
     State: (m) => [link("message", { id: m.issue?.task_id ?? m.id }, badge(m)), describeReason(m)],
     Time: (m) => formatTime(m.time),
     Agent: (m) => m.agent,
-    Origin: (m) => [m.origin, h("small", {}, m.origin_name)],
+    Origin: (m) => [m.origin, " ", /^\d+$/.test(m.origin_name) ? m.origin_name : h("small", {}, m.origin_name)],
     Sender: (m) => m.sender,
     Room: (m) => room(m.room_name, m.room),
     ...(messages.some((m) => m.cost_text) ? { Cost: (m) => m.cost_text } : {}),

@@ -262,6 +262,25 @@ async def test_a_command_that_cannot_run_says_why(chat, runner, monkeypatch):
     assert await chat.ledger.fetchval(NUMBERS) is None
 
 
+async def test_the_operators_rows_agree_with_the_list_and_say_who_stopped_a_task(chat, runner):
+    async def list_issues():
+        found = await listing.list_requests(chat.ledger, Query(now_ms=0, origin="issue"))
+        return [row["issue"] for one in found["ledgers"].values() for row in one["rows"]]
+
+    await chat.start()
+    await runner.ask("!issue 1 2")
+    await chat.wait_for(lambda: runner.tasks, "the first task")
+    reply = await runner.ask("!issues")
+    rows = await list_issues()
+    assert [one["state"] for one in rows] == ["queued", "running"]
+    assert all(
+        f"**{one['label'].title()}**\n- {one['number']}: {one['text']}" in reply for one in rows
+    )
+    await chat.write("!stop all", room=DIRECT)
+    await chat.wait_for_row("SELECT bool_and(state = 'ended') FROM bridge_issues")
+    assert [one["text"] for one in await list_issues()] == [f"stopped by {ALICE}"] * 2
+
+
 async def test_the_listings_know_tasks_by_their_issue(chat, runner):
     other = "!other:example.org"
     chat.server.create_room(other, ALICE, SCOUT)

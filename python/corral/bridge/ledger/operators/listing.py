@@ -103,7 +103,7 @@ async def _list_tasks(ledger: Ledger, query: Query, time_zone: str) -> list[dict
 
 async def read_issue_status(ledger: Ledger, task_id: str, time_zone: str) -> IssueStatus | None:
     judged = await _judge_task(ledger, task_id, time_zone)
-    return judged and issue_rows.describe_status(judged)
+    return issue_rows.describe_status(judged) if judged else None
 
 
 async def _judge_task(ledger: Ledger, task_id: str, time_zone: str) -> JudgedTask | None:
