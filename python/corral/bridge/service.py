@@ -37,7 +37,9 @@ from corral.bridge.intake.parsing.mentions import Ghosts
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.intake.stages.loops import LoopBreaker
 from corral.bridge.intake.timed_retries import admit_retry, read_request
+from corral.bridge.issues.blocker_watch import BlockerWatch
 from corral.bridge.issues.label_owners import LabelOwners
+from corral.bridge.issues.looks import IssueLooks
 from corral.bridge.issues.pull_search import PullChecker
 from corral.bridge.issues.scheduler import IssueScheduler
 from corral.bridge.issues.terms import TermsReader
@@ -466,6 +468,8 @@ class Bridge:
         fallbacks = build_fallbacks(settings, policy, queries, notices)
         loops.append(lambda: fallbacks.run(active))
         loops.append(lambda: checker.run(active))
+        watch = BlockerWatch(IssueLooks(queries), settings.agents, notices.wake.set)
+        loops.append(lambda: watch.run(active))
         loops += self._build_watchers(notices, intake)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))

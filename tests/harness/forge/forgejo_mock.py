@@ -30,7 +30,7 @@ class ForgejoMock(GitHubMock):
         return Response(200, self._format_user(self.login)) if is_user else None
 
     def _serve_issues(self, request: Request, call: list[str]) -> Response | None:
-        if call[-1] == "assets":
+        if call[-1] in ("assets", "dependencies"):
             return Response(200, [])
         if call[-1] == "timeline":
             parent = self.get_pull(call[2]) or self.issues[int(call[2])]

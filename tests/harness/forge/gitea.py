@@ -15,6 +15,7 @@ from corral.local.servers.ports import free_port
 from corral.local.servers.tether import tethered
 from corral.local.servers.wait import until
 from tests.harness import conda
+from tests.harness.forge.issue_links import GiteaLinks
 from tests.harness.forge.mock_server import MockPull
 
 VERSION = "1.25.5"
@@ -122,6 +123,7 @@ class GiteaRepository:
         self.login = login
         self.repository = server.create_repository(secrets.token_hex(4))
         self.roles = {OWNER: "write"}
+        self.links = GiteaLinks(self)
         self._checks = {}
         self.set_role(login, "write")
         self.token = server.create_token(["write:repository", "read:issue"], login)

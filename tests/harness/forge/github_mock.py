@@ -62,6 +62,11 @@ class GitHubMock(ForgeMock):
         fields = {}
         if "isInMergeQueue" in query:
             fields["isInMergeQueue"] = parent.is_queued
+        if "closedByPullRequestsReferences" in query:
+            pulls = [one for one in self.links.list_closing(parent.number) if one.state != "closed"]
+            fields["closedByPullRequestsReferences"] = {
+                "nodes": list(map(self._format_node, pulls))
+            }
         if "RENAMED_TITLE_EVENT" in query:
             renames = filter(None, [parent.edits.get("title")])
             nodes = [{"createdAt": one.time, "actor": {"login": one.author}} for one in renames]
@@ -73,6 +78,10 @@ class GitHubMock(ForgeMock):
             info = {"hasNextPage": end < len(lists[name]), "endCursor": str(end)}
             fields[name] = {"pageInfo": info, "nodes": lists[name][start:end]}
         return Response(200, {"data": {"repository": {kind: fields}}})
+
+    def _format_node(self, pull: MockPull) -> dict:
+        url = self._format_text(pull, "pull")["html_url"]
+        return {"number": pull.number, "url": url, "state": pull.state.upper()}
 
     def _serve_pulls(self, request: Request, call: list[str]) -> Response | None:
         fields = json.loads(request.body or "{}")
@@ -240,6 +249,10 @@ class GitHubMock(ForgeMock):
         if not isinstance(issue, MockPull):
             labels = [{"name": label} for label in issue.labels]
             fields = {"labels": labels, "updated_at": issue.updated}
+            fields["assignees"] = list(map(self._format_user, self.links.assignees[issue.number]))
+            fields["issue_dependencies_summary"] = {
+                "blocked_by": self.links.count_open(issue.number)
+            }
             return self._format_text(issue, "issues") | fields
         fields = self._format_text(issue, "pull")
         closer = self._format_user(issue.ended_by) if issue.ended_by else None

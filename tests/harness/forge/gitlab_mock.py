@@ -69,6 +69,11 @@ class GitLabMock(ForgeMock):
         if not self.has_graphql:
             return Response(200, {"errors": [{"message": "Field 'workItems' doesn't exist"}]})
         issue = self.issues[int(variables["iid"])]
+        if "blockedByCount" in query and not self.links.is_offered:
+            return Response(200, {"errors": [{"message": "Field 'blockedByCount' doesn't exist"}]})
+        if "blockedByCount" in query:
+            count = {"blockedByCount": self.links.count_open(issue.number)}
+            return Response(200, {"data": {"project": {"issue": count}}})
         edit = issue.edits.get("body")
         editor = edit and {"username": edit.author}
         description = {"lastEditedAt": edit and edit.time, "lastEditedBy": editor}
@@ -245,6 +250,7 @@ class GitLabMock(ForgeMock):
         return self._format_text(issue, "issues") | {
             "confidential": issue.is_confidential,
             "labels": issue.labels,
+            "assignees": list(map(self._format_user, self.links.assignees[issue.number])),
             "updated_at": issue.updated,
         }
 

@@ -221,6 +221,9 @@ class ForgeMock:
     limiter: RateLimiter | None = None
 
     def __init__(self, folder: Path, port: int = 0) -> None:
+        from tests.harness.forge.issue_links import MockLinks  # which imports this module
+
+        self.links = MockLinks(self)
         self.folder = folder
         self.bare = folder / f"{self.repository}.git"
         self.requests: list[Request] = []
@@ -427,6 +430,8 @@ class ForgeMock:
             return self._serve_git(request, match[1])
         if self.is_expired or request.headers.get("Authorization") != f"Bearer {self.token}":
             return self.unauthorized
+        if response := self.links.serve(request):
+            return response
         if not f"{request.path}/".startswith(f"{self.api_path}/"):
             return self._serve_root(request) or NOT_FOUND
         if self.is_read_only and request.method != "GET":

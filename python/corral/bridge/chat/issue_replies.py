@@ -56,6 +56,7 @@ class Outcome:
     taken: dict[str, list[str]] = field(default_factory=dict)
     refused: dict[str, list[str]] = field(default_factory=dict)
     without_check: list[str] = field(default_factory=list)  # the projects that get that hint
+    hints: dict[str, str] = field(default_factory=dict)  # on `anyway`; the first of each kind
 
     def refuse(self, reason: str, number: int, other_project: str = "") -> None:
         where = f" in `{fit_code_span(other_project)}`" if other_project else ""
@@ -69,27 +70,20 @@ def ask_for_project(names: Sequence[str]) -> str:
 
 
 def explain_entry(entry: Entry, handed_over_s: int) -> str | None:
-    """Return why the runner's facts rule out a task, or None."""
+    """Return why the runner's facts rule out a task even with `anyway`, or None."""
     if entry.state is not IssueState.OPEN:
         return _STATES[entry.state]
-    if entry.is_other_home:
-        return TAKEN_ELSEWHERE
-    if entry.open_pull:
-        return f"its pull request {entry.open_pull} is still open"
     if handed_over_s and entry.changed_s > handed_over_s + _HAND_OVER_ERROR_S:
         # An edit leaves no event, so a later comment would cover it up.
         return "it may have been edited since your message; read it, and send it again"
     return None
 
 
-def format_taken(entry: Entry, *, continues: bool, has_instructions: bool) -> str:
+def format_taken(entry: Entry, notes: Sequence[str]) -> str:
     words = [f"- #{entry.number}"]
     if title := fit_code_span(" ".join(entry.title.split())[:_TITLE_MAX_CHARS]).strip():
         words.append(f"`{title}`")
-    if has_instructions:
-        words.append("(with your instructions)")
-    if continues:
-        words.append("(continues the stopped task)")
+    words += (f"({note})" for note in notes)
     return " ".join(words)
 
 
@@ -111,6 +105,7 @@ def format_reply(outcome: Outcome, mentioned: Sequence[int], model: Model) -> st
         lines.append(f"- {numbers}{more}: only mentioned in your text.")
     if lines:
         paragraphs.append("\n".join(["Not taken:", *lines]))
+    paragraphs += outcome.hints.values()
     if outcome.taken:
         paragraphs.append(f"Model: {name_model(model)}. {_FOOTER}")
     paragraphs += (_NO_CHECK.format(project=fit_code_span(one)) for one in outcome.without_check)

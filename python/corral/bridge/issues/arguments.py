@@ -4,6 +4,7 @@
 | --- | --- |
 | only issues | a group without instructions |
 | issues, a colon or a dash, and text | a group with its own instructions |
+| either, with "anyway" after the issues | a group that no blocker or other work holds back |
 | issues in a list within instructions | a question, as they may be part of those |
 | a colon and text | the instructions of the groups just above that have none |
 | other text, below instructions | more of those |
@@ -25,6 +26,7 @@ from corral.bridge.issues.references import (
     DECORATION,
     HASH,
     Reference,
+    Scan,
     TooManyError,
     find_mentions,
     is_missing_link,
@@ -77,6 +79,7 @@ _ITEM_NUMBER: Final = re.compile(
 _EMPTY_ITEM: Final = re.compile(r"(\d{1,9}+)[.)]\s*+\Z")
 _LINE_END: Final = re.compile(rf"(?:[.!\u3002\uff01]|\s|{DECORATION}|{_SYMBOL})*+\Z")
 _TEXT_START: Final = re.compile(rf"{COLON}(?:[*_]++(?=\s|\Z))?|[{DASHES}]{{1,2}}+(?=\s++\D)")
+_ANYWAY: Final = re.compile(rf"\Aanyways?(?![^\W_])(?:\s|{DECORATION})*+", re.IGNORECASE)
 _OPEN_LIST: Final = (",", "\uff0c", "\u3001", "&", " and")
 # Within instructions, what looks like the start of another issue's.
 _NEXT_GROUP: Final = re.compile(
@@ -96,6 +99,7 @@ class Arguments(NamedTuple):
 
     issues: dict[Reference, str]
     mentioned: tuple[int, ...] = ()
+    anyway: frozenset[Reference] = frozenset()
 
 
 def parse_command(message: str) -> Arguments | str:
@@ -155,6 +159,13 @@ def join_instructions(earlier: str, later: str) -> str:
     return "\n\n".join(dict.fromkeys(filter(None, (earlier, later))))
 
 
+def _scan_item(item: str) -> tuple[Scan, bool]:
+    """Return the issues with which a line starts, and whether "anyway" follows them."""
+    scan = scan_line(item)
+    rest = _ANYWAY.sub("", scan.rest) if scan.references else scan.rest
+    return scan._replace(rest=rest), rest != scan.rest
+
+
 class _UnclearError(ValueError):
     """A line has no certain meaning. The message is the question."""
 
@@ -178,6 +189,7 @@ class _Parser:
         self._has_lines = has_lines
         self._groups: list[_Group] = []
         self._seen: set[Reference] = set()
+        self._anyway: set[Reference] = set()
         self._mentioned: list[int] = []
         self._where = ""
         self._item_numbers = {0}  # of the lists so far, which may be nested
@@ -199,7 +211,7 @@ class _Parser:
             return
         item = self._remove_marker(line)
         depth = len(line) - len(line.lstrip()) + 1 if item.strip() != line.strip() else 0
-        scan = scan_line(item)
+        scan, is_anyway = _scan_item(item)
         text_start = _TEXT_START.match(scan.rest)
         if scan.references:
             if not (text_start or _LINE_END.match(scan.rest)):
@@ -207,7 +219,7 @@ class _Parser:
                 raise self._ask(question, scan.references[-1].number)
             if text and self._groups[-1].may_continue(depth):
                 raise self._ask(_ISSUE_OR_TEXT, scan.references[0].number)
-            self._add_group(_Group(scan.references, depth))
+            self._add_group(_Group(scan.references, depth), is_anyway=is_anyway)
             self._mentioned += scan.mentioned
             self._is_list_open = not text_start and line.rstrip().endswith(_OPEN_LIST)
         elif text:
@@ -230,7 +242,7 @@ class _Parser:
         numbers = {reference.number for reference in issues}
         in_text = (*self._mentioned, *self._mentioned_in_code)
         mentioned = dict.fromkeys(one for one in in_text if one not in numbers)
-        return Arguments(issues, tuple(mentioned)) if issues else USAGE
+        return Arguments(issues, tuple(mentioned), frozenset(self._anyway)) if issues else USAGE
 
     def _remove_marker(self, line: str) -> str:
         """Return the line without its bullet, and without a number that continues a list."""
@@ -250,7 +262,7 @@ class _Parser:
         self._item_numbers.add(number)
         return line[item.end() :]
 
-    def _add_group(self, group: _Group) -> None:
+    def _add_group(self, group: _Group, *, is_anyway: bool) -> None:
         self._seen.update(group.references)
         if len(self._seen) > NUMBERS_MAX:
             raise TooManyError
@@ -258,6 +270,8 @@ class _Parser:
             self._groups[-1].references += group.references
         else:
             self._groups.append(group)
+        if is_anyway:
+            self._anyway.update(self._groups[-1].references)
 
     def _merge_bare_groups(self) -> None:
         merged = self._groups.pop()

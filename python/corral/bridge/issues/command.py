@@ -11,17 +11,18 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 from corral.bridge import crashpoints, ids, ports
-from corral.bridge.a2a import content
 from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import issue_replies
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch
 from corral.bridge.domain import Reason
+from corral.bridge.issues.acceptance import Acceptor
 from corral.bridge.issues.arguments import Arguments, parse_command
+from corral.bridge.issues.looks import IssueLooks, read_report
 from corral.bridge.issues.placement import Placement, place_issues
-from corral.bridge.ledger.issue_tasks import issues
+from corral.bridge.ledger.issue_tasks import blockers
 from corral.bridge.ledger.issue_tasks.issue_commands import SQL
-from corral.bridge.ledger.issue_tasks.issues import Acceptance, IssueRequest
+from corral.bridge.ledger.issue_tasks.issues import IssueRequest
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.chats import describe_room, identify_place
@@ -31,6 +32,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.ids import hex_id
 from corral.core.wire import issues as wire
 from corral.core.wire.chats import Chat
+from corral.core.wire.issue_looks import LookQuery
 from corral.core.wire.issues import Entry, IssueState, Report
 
 ANNOUNCE_AFTER_S: Final = 30.0
@@ -132,7 +134,7 @@ class IssueCommand:
             return issue_replies.SILENT
         if refusal := await self._check_choice(row, report):
             return refusal
-        placement = place_issues(arguments.issues, report)
+        placement = place_issues(arguments, report)
         reports = {}
         for project, placed in placement.projects.items():
             found: Report | None = report
@@ -140,8 +142,29 @@ class IssueCommand:
                 found = await self._query(row, chat, context_id, placed, project)
             if found is None:
                 return issue_replies.SILENT
-            reports[project] = found
+            reports[project] = await self._add_other_pulls(row, found)
         return _Findings(report, placement, reports)
+
+    async def _add_other_pulls(self, row: Row, report: Report) -> Report:
+        """Have the forge asked about the pull requests of other agents' tasks for these issues.
+
+        Those need not say that they close one. Without a response, each start asks again.
+        """
+        numbers = [one.number for one in report.entries if not one.closing_pull]
+        async with self.queries.ledger.connection() as connection:
+            pulls = await blockers.list_other_pulls(
+                connection, row["ghost"], report.repository, numbers
+            )
+        if not pulls:
+            return report
+        query = LookQuery(report.project, report.repository, pulls)
+        found = await IssueLooks(self.queries).look(row["ghost"], row["sender"], query) or Report()
+        closing = {one.number: one.closing_pull for one in found.entries}
+        entries = [
+            replace(one, closing_pull=closing.get(one.number, one.closing_pull))
+            for one in report.entries
+        ]
+        return replace(report, entries=tuple(entries))
 
     async def _check_choice(self, row: Row, report: Report) -> str | None:
         """Return a refusal if a `!project` or `!model` in the same message may have failed."""
@@ -176,7 +199,7 @@ class IssueCommand:
                 user=row["sender"],
                 chat=chat,
             )
-            if report := _read_report(await self.queries.exchange(submission)):
+            if report := read_report(await self.queries.exchange(submission)):
                 return report
             await asyncio.sleep(RETRY_S * attempt)
         return None
@@ -199,7 +222,9 @@ class IssueCommand:
         async with unprompted.open_locked(ledger) as connection:
             stored = await connection.fetchrow(SQL["read"], row["notice_id"])
             if stored["command"] is not None:
-                outcome = await _accept_issues(connection, row, findings, stored["age_s"], home)
+                outcome = await _accept_issues(
+                    connection, row, findings, stored["age_s"], home, self.names
+                )
                 reply = issue_replies.format_reply(
                     outcome, arguments.mentioned, findings.chat.model
                 )
@@ -220,9 +245,13 @@ def _date_back(report: Report, age_s: float) -> Report:
 
 
 async def _accept_issues(
-    connection: Connection, row: Row, findings: _Findings, age_s: float, home: set[str]
+    connection: Connection,
+    row: Row,
+    findings: _Findings,
+    age_s: float,
+    home: set[str],
+    names: Mapping[str, str],
 ) -> issue_replies.Outcome:
-    """The outcome has details only of the tasks in the rooms of this `home`."""
     outcome = issue_replies.Outcome()
     for why, numbers in findings.placement.refused.items():
         for number in numbers:
@@ -231,35 +260,25 @@ async def _accept_issues(
         report = _date_back(findings.reports[project], age_s)
         entries = {entry.number: entry for entry in report.entries}
         other_project = "" if project == findings.chat.project else project
+        acceptor = Acceptor(
+            connection=connection,
+            outcome=outcome,
+            home=home,
+            names=names,
+            other_project=other_project,
+            url=report.url,
+        )
         for number, instructions in placed.items():
             entry = entries.get(number) or Entry(number=number, state=IssueState.UNKNOWN)
             if reason := report.refusal or issue_replies.explain_entry(entry, report.forge_time_s):
                 outcome.refuse(reason, number, other_project)
                 continue
             request = _build_request(row, report, entry, instructions, other_project)
-            accepted = await issues.accept(connection, request)
-            if reason := _explain_verdict(accepted, home):
-                outcome.refuse(reason, number, other_project)
-                continue
-            continues = accepted.verdict is Acceptance.CONTINUED
-            line = issue_replies.format_taken(
-                entry, continues=continues, has_instructions=bool(instructions)
-            )
-            outcome.taken.setdefault(project, []).append(line)
+            anyway = (project, number) in findings.placement.anyway
+            await acceptor.accept(replace(request, anyway=anyway), entry)
         if report.suggests_check and project in outcome.taken:
             outcome.without_check.append(project)
     return outcome
-
-
-def _explain_verdict(accepted: issues.Accepted, home: set[str]) -> str | None:
-    """Return why the ledger has stored no task, or None."""
-    if accepted.verdict is Acceptance.FULL:
-        return issue_replies.FULL.format(limit=issues.WAITING_MAX)
-    if accepted.verdict is not Acceptance.OPEN:
-        return None
-    if accepted.task and accepted.task.room_id in home:
-        return issue_replies.HAS_TASK
-    return issue_replies.TAKEN_ELSEWHERE
 
 
 def _build_request(
@@ -288,10 +307,3 @@ def _build_request(
 def _find_chat_key(row: Row) -> str:
     """As a reply to a task's message, the command still belongs to the chat."""
     return add_branch(row["context_key"] or row["room_id"], "")
-
-
-def _read_report(view: ports.TaskView | None) -> Report | None:
-    if view is None or view.state is not ports.TaskState.COMPLETED:
-        return None
-    text, _ = content.compose_reply(view.text, view.artifacts)
-    return wire.decode_report(text)

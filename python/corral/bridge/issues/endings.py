@@ -9,6 +9,7 @@ from typing import Any, Final
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RETRYABLE, Reason
 from corral.bridge.issues import lists, pauses
+from corral.bridge.issues.blocker_watch import announce_wait
 from corral.bridge.issues.chat_notices import add_notice, group_by_chat
 from corral.bridge.ledger.issue_tasks import issue_texts, issues, overview, pause_texts, pull_checks
 from corral.bridge.ledger.issue_tasks.issue_runs import (
@@ -57,6 +58,8 @@ async def _settle_task(connection: Connection, row: Any) -> None:
             await connection.execute(SQL["wait_again"], task.task_id, obstacle)
             if obstacle == BUDGET and not task.is_paused:  # a paused task has had its notice
                 await wait_for_budget(connection, task)
+            if task.own_wait == issues.BLOCKER:
+                await announce_wait(connection, [task], "start")
             return
         reason = Ending.KEPT_FAILING
         text = pause_texts.format_own_failure(task, setback)

@@ -5,9 +5,11 @@ from typing import Final, NamedTuple
 from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.incoming import NoticeKind
+from corral.bridge.issues.blocker_watch import announce_wait
+from corral.bridge.issues.chat_notices import add_notice
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.issue_tasks import issues
-from corral.bridge.ledger.issue_tasks.issues import Acceptance, IssueRequest
+from corral.bridge.ledger.issue_tasks import blocker_texts, blockers, issue_texts, issues
+from corral.bridge.ledger.issue_tasks.issues import Acceptance, IssueRequest, IssueTask
 from corral.bridge.ledger.late_tasks import late
 from corral.bridge.ledger.late_tasks.late import Result
 from corral.bridge.ledger.queue import unprompted
@@ -15,13 +17,23 @@ from corral.bridge.ledger.schedules import store
 from corral.bridge.ports import LateTask
 from corral.core import logs
 from corral.core.crashpoints import crashpoint, register
-from corral.core.wire.issues import DEFAULT_MODEL, LabelEvent, LabelKind, Model
+from corral.core.wire.issues import (
+    DEFAULT_MODEL,
+    Entry,
+    IssueState,
+    LabelEvent,
+    LabelKind,
+    Model,
+    describe_assignees,
+)
 
 WRITTEN: Final = register("labels.event.written", "a label's event is not committed yet")
 ADMITTED: Final = register("labels.event.admitted", "a label's event and the cursor are committed")
 
 _REFUSALS: Final = {
     Acceptance.OPEN: "Issue {number}: its label starts nothing, because it is already taken.",
+    Acceptance.OTHER_AGENT: "Issue {number}: its label starts nothing, because another agent has "
+    f"taken it. {blocker_texts.offer_override('{number}')}",
     Acceptance.FULL: f"Issue {{number}}: its label starts nothing, because {issues.WAITING_MAX} "
     "tasks are waiting. Add the label anew later, or send `!issue {number}`.",
 }
@@ -36,6 +48,7 @@ class OwnersChat(NamedTuple):
     room_id: str
     plain: bool = False
     model: Model = DEFAULT_MODEL
+    entry: Entry | None = None  # what the forge says about the issue, if the agent has looked
 
 
 async def admit_event(
@@ -102,6 +115,13 @@ async def _accept(
     connection: Connection, ghost: str, event: LabelEvent, chat: OwnersChat, *, source: str
 ) -> bool:
     """Return whether the issue has got a task. If not, the owner is told why."""
+    entry = chat.entry or Entry(number=event.number, state=IssueState.UNKNOWN)
+    if entry.closing_pull:
+        why = issue_texts.describe_closing_pull(entry.closing_pull)
+        text = f"Issue {event.number}: its label starts nothing, because {why}."
+        offer = blocker_texts.offer_override(event.number)
+        await _add_notice(connection, ghost, event, chat, f"{text} {offer}")
+        return False
     request = IssueRequest(
         source=source,
         ghost=ghost,
@@ -119,7 +139,19 @@ async def _accept(
     accepted = await issues.accept(connection, request)
     if refusal := _REFUSALS.get(accepted.verdict):
         await _add_notice(connection, ghost, event, chat, refusal.format(number=event.number))
+    elif accepted.task:
+        await _apply_entry(connection, accepted.task, entry)
     return not refusal
+
+
+async def _apply_entry(connection: Connection, task: IssueTask, entry: Entry) -> None:
+    """Name the people who have a new task's issue, and let it wait for its blockers."""
+    if entry.assignees:
+        assigned = describe_assignees(entry.assignees)
+        text = f"Issue {task.number} gets a task by its label, and is {assigned}."
+        await add_notice(connection, [task], f"assigned {task.task_id}", text)
+    if entry.blockers:
+        await announce_wait(connection, [await blockers.record(connection, task, entry)], "label")
 
 
 async def _withdraw(connection: Connection, ghost: str, event: LabelEvent) -> bool:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from corral.bridge.issues.label_events import OwnersChat, name_sighting
+from corral.bridge.issues.looks import IssueLooks
 from corral.bridge.issues.terms import AgentChat, TermsReader
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ports import Forbidden, Problem
@@ -37,14 +38,15 @@ class LabelOwners:
         if why := self.refusal(owner, room_id, ghost):
             return f"issue_owner_{why}"
         chat = OwnersChat(owner, room_id, self.plain_direct_chats)
-        return await self._add_model(ghost, event, chat) if event.kind is LabelKind.ADDED else chat
+        return await self._ask_agent(ghost, event, chat) if event.kind is LabelKind.ADDED else chat
 
-    async def _add_model(
+    async def _ask_agent(
         self, ghost: str, event: LabelEvent, chat: OwnersChat
     ) -> OwnersChat | Problem:
         agent_chat = AgentChat(ghost, chat.owner, chat.room_id, chat.room_id)
         query = TermsQuery(event.repository, event.project)
         terms = await self.terms.read(name_sighting(event), agent_chat, query)
         if isinstance(terms, Terms):
-            return chat._replace(model=terms.model)
+            entry = await IssueLooks(self.terms.queries).look_at_label(ghost, chat.owner, event)
+            return chat._replace(model=terms.model, entry=entry)
         return chat if terms is None else terms

@@ -1,11 +1,9 @@
 """Find the project of each issue that `!issue` names. No I/O."""
 
-from collections.abc import Mapping
 from typing import NamedTuple
 
 from corral.bridge.chat import issue_replies
-from corral.bridge.issues.arguments import join_instructions
-from corral.bridge.issues.references import Reference
+from corral.bridge.issues.arguments import Arguments, join_instructions
 from corral.core.wire.issues import Report
 
 
@@ -14,12 +12,13 @@ class Placement(NamedTuple):
 
     projects: dict[str, dict[int, str]]
     refused: dict[str, list[int]]
+    anyway: set[tuple[str, int]]  # projects and numbers
 
 
-def place_issues(issues: Mapping[Reference, str], report: Report) -> Placement:
+def place_issues(arguments: Arguments, report: Report) -> Placement:
     """`report` is about the chat's project, which comes first if several have a repository."""
-    placement = Placement({}, {})
-    for reference, instructions in issues.items():
+    placement = Placement({}, {}, set())
+    for reference, instructions in arguments.issues.items():
         names = [other.name for other in report.others if reference.may_be_in(other.url)]
         if reference.may_be_in(report.url):
             names = [report.project]
@@ -27,6 +26,8 @@ def place_issues(issues: Mapping[Reference, str], report: Report) -> Placement:
             numbers = placement.projects.setdefault(names[0], {})
             earlier = numbers.get(reference.number, "")
             numbers[reference.number] = join_instructions(earlier, instructions)
+            if reference in arguments.anyway:
+                placement.anyway.add((names[0], reference.number))
             continue
         if reference.is_pull:
             reason = issue_replies.IS_PULL

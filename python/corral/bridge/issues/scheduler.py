@@ -16,10 +16,11 @@ from corral.bridge.budgets import Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.issues import endings
+from corral.bridge.issues.chat_notices import add_notice
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.issue_tasks import issue_texts
+from corral.bridge.ledger.issue_tasks import blockers, issue_texts, issues
 from corral.bridge.ledger.issue_tasks.issue_runs import SQL, read_load
-from corral.bridge.ledger.issue_tasks.issues import IssueTask
+from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.unprompted import UnpromptedJob, Verdict
 from corral.bridge.ledger.spending import budgets
@@ -112,6 +113,12 @@ class IssueScheduler:
         return IssueTask.of(row) if row else None
 
     async def _admit(self, connection: Connection, task: IssueTask) -> list[Verdict]:
+        if await blockers.has_rival(connection, task):
+            await issues.end_waiting(connection, [task.task_id], Ending.TAKEN)
+            await add_notice(
+                connection, [task], f"taken {task.task_id}", issue_texts.format_taken(task)
+            )
+            return []
         job = _build_job(task)
         limits = self.limits.budgets
         if limits.limit(*Scope):

@@ -6,10 +6,10 @@ SELECT ghost, bool_or(has_running) AS has_running, bool_or(has_due) AS has_due,
        bool_or(needs_settling) AS needs_settling
   FROM (SELECT ghost, bool_or(state = 'running') AS has_running,
                bool_or(state = 'waiting' AND due_at <= statement_timestamp()
-                       AND NOT bridge_is_held_by_pause(i)) AS has_due,
+                       AND NOT bridge_is_blocked(i) AND NOT bridge_is_held_by_pause(i)) AS has_due,
                bool_and(state = 'ended' AND NOT bridge_has_tasks_behind(moved_from, owner))
                OR bool_or(CASE state WHEN 'running' THEN NOT bridge_has_open_job(task_id)
-                                     WHEN 'waiting' THEN coalesce(paused_at, accepted_at) < statement_timestamp() - $1::interval
+                                     WHEN 'waiting' THEN greatest(paused_at, blocked_at, accepted_at) < statement_timestamp() - $1::interval
                                           OR wait_cause IS NULL AND bridge_pause_cause(i) IS NOT NULL
                                      ELSE false END) AS needs_settling
           FROM bridge_issues AS i WHERE NOT summarised GROUP BY ghost, room_id, owner
@@ -51,7 +51,7 @@ WITH turns AS (
 )
 SELECT i.* FROM bridge_issues AS i JOIN turns USING (owner)
  WHERE ghost = $1 AND state = 'waiting' AND NOT summarised AND due_at <= statement_timestamp()
-   AND NOT bridge_is_held_by_pause(i)
+   AND NOT bridge_is_blocked(i) AND NOT bridge_is_held_by_pause(i)
    AND NOT EXISTS (SELECT FROM bridge_issues AS other
                     WHERE other.ghost = $1 AND other.state = 'running' AND NOT other.summarised
                       AND NOT bridge_has_open_job(other.task_id))
@@ -71,7 +71,7 @@ WITH task AS (
        SET state = 'running', job_id = CASE WHEN paused_at IS NULL THEN $2 ELSE job_id END,
            starts = starts + 1, started_at = statement_timestamp(),
            wait_cause = NULL, obstacle = NULL, own_wait = NULL, own_wait_until = NULL,
-           worked_at = NULL, setback = NULL
+           blockers = '{}', is_in_cycle = false, worked_at = NULL, setback = NULL
      WHERE task_id = $1 AND state = 'waiting'
     RETURNING job_id
 )
@@ -95,7 +95,7 @@ UPDATE bridge_issues SET due_at = statement_timestamp() + $2::interval, own_wait
 UPDATE bridge_issues AS i SET wait_cause = 'budget', due_at = statement_timestamp() + $2::interval
   FROM bridge_issues AS met
  WHERE met.task_id = $1 AND i.ghost = met.ghost AND i.state = 'waiting' AND NOT i.summarised
-   AND (i.room_id, i.owner) = (met.room_id, met.owner) AND i.by_label = met.by_label;
+   AND (i.room_id, i.owner) = (met.room_id, met.owner) AND i.by_label = met.by_label AND NOT bridge_is_blocked(i);
 
 -- name: offer_clone
 -- A task of agent $1 has ended, so its clone may be free.
@@ -163,7 +163,7 @@ UPDATE bridge_issues SET model_name = $2 WHERE task_id = $1 AND model_name <> $2
 -- name: list_expired
 SELECT task_id FROM bridge_issues
  WHERE ghost = $1 AND state = 'waiting' AND NOT summarised
-   AND coalesce(paused_at, accepted_at) < statement_timestamp() - $2::interval;
+   AND greatest(paused_at, blocked_at, accepted_at) < statement_timestamp() - $2::interval;
 
 -- name: summarise
 -- Mark and return the tasks of agent $1 whose owner has no open one left in their room, and
@@ -196,5 +196,5 @@ WITH cleared AS (
 DELETE FROM bridge_issues WHERE summarised AND ended_at < statement_timestamp() - interval '30 days';
 
 -- name: wait_for_queue
-UPDATE bridge_issues SET due_at = greatest(due_at, statement_timestamp() + $3::interval), wait_cause = NULL
- WHERE ghost = $1 AND room_id = $2 AND state = 'waiting' AND due_at <= statement_timestamp();
+UPDATE bridge_issues AS i SET due_at = greatest(due_at, statement_timestamp() + $3::interval), wait_cause = NULL
+ WHERE ghost = $1 AND room_id = $2 AND state = 'waiting' AND due_at <= statement_timestamp() AND NOT bridge_is_blocked(i);

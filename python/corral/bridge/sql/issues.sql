@@ -14,6 +14,10 @@ SELECT * FROM bridge_issues WHERE task_id = $1;
 SELECT * FROM bridge_issues
  WHERE $1 IN (ghost, moved_from) AND repository = $2 AND number = $3 AND state <> 'ended';
 
+-- name: read_any
+-- An open task of any agent for issue $2 of repository $1.
+SELECT * FROM bridge_issues WHERE repository = $1 AND number = $2 AND state <> 'ended' ORDER BY seq LIMIT 1;
+
 -- name: read_last
 -- The latest task of owner $5 in room $4 that has reached the agent.
 SELECT * FROM bridge_issues
@@ -45,6 +49,9 @@ UPDATE bridge_issues SET title = $2 WHERE task_id = $1;
 
 -- name: set_model
 UPDATE bridge_issues SET model = $2, model_name = $3 WHERE task_id = $1;
+
+-- name: set_anyway
+UPDATE bridge_issues SET anyway = true WHERE task_id = $1;
 
 -- name: end_waiting
 -- End those of the tasks $1 that wait, for the reason $2.

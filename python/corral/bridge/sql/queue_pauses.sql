@@ -61,8 +61,9 @@ UPDATE bridge_issues AS i SET wait_cause = bridge_pause_cause(i)
    AND wait_cause IS DISTINCT FROM 'budget' AND wait_cause IS DISTINCT FROM bridge_pause_cause(i);
 
 -- name: list_waiting
-SELECT * FROM bridge_issues
- WHERE ghost = $1 AND project = coalesce($2, project) AND state = 'waiting' AND NOT summarised;
+SELECT * FROM bridge_issues AS i
+ WHERE ghost = $1 AND project = coalesce($2, project) AND state = 'waiting' AND NOT summarised
+   AND NOT bridge_is_blocked(i);
 
 -- name: mark_told
 UPDATE bridge_queue_pauses SET told = told || $2::text WHERE pause_id = $1;

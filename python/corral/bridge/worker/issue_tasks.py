@@ -8,7 +8,7 @@ from typing import Final
 from corral.bridge import crashpoints, ports
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason, State
-from corral.bridge.ledger.issue_tasks import issue_texts, queue_pauses
+from corral.bridge.ledger.issue_tasks import blockers, issue_texts, issues, queue_pauses
 from corral.bridge.ledger.issue_tasks.issue_runs import (
     OBSTACLE_PREFIX,
     PASSING_OBSTACLES,
@@ -23,7 +23,7 @@ from corral.bridge.worker import issue_outcomes, issue_setbacks
 from corral.bridge.worker.job.context import JobRun
 from corral.core import codec
 from corral.core.crashpoints import crashpoint
-from corral.core.wire.issues import Obstacle
+from corral.core.wire.issues import Obstacle, PullLink, Result
 
 RETRY: Final = timedelta(seconds=1)
 NO_PROCESS: Final = "no_process"
@@ -96,14 +96,28 @@ async def record_result(run: JobRun, view: ports.TaskView, together: Sequence[Ch
         await _write_task(run, queue_pauses.SQL["record_setback"], codec.encode(setback))
         crashpoint(crashpoints.ISSUE_SETBACK)
         obstacle = ROLLED_BACK
+    elif result and obstacle == Obstacle.BLOCKED:
+        await run.lease.read_with(partial(_record_blockers, run.job.issue or "", result))
+        crashpoint(crashpoints.ISSUE_SETBACK)
+        obstacle = ROLLED_BACK
     if obstacle is None:
         return False
-    await commit_obstacle(run, obstacle, together, task_id=view.task_id)
+    pull = result.closing_pull if result else None
+    await commit_obstacle(run, obstacle, together, task_id=view.task_id, pull=pull)
     return True
 
 
+async def _record_blockers(task_id: str, result: Result, connection: Connection) -> None:
+    if task := await issues.read_task(connection, task_id):
+        await blockers.record(connection, task, result)
+
+
 async def commit_obstacle(
-    run: JobRun, obstacle: str, together: Sequence[Change] = (), task_id: str | None = None
+    run: JobRun,
+    obstacle: str,
+    together: Sequence[Change] = (),
+    task_id: str | None = None,
+    pull: PullLink | None = None,
 ) -> None:
     """End a job that has done no work. Its code tells the scheduler what becomes of its task."""
     job = run.job
@@ -111,7 +125,10 @@ async def commit_obstacle(
     commit = partial(run.commit_result, code=code, together=together, task_id=task_id)
     if obstacle not in PASSING_OBSTACLES:
         text = issue_texts.format_obstacle(
-            Obstacle(obstacle), job.origin_name or "", was_paused=job.caused_by is not None
+            Obstacle(obstacle),
+            job.origin_name or "",
+            was_paused=job.caused_by is not None,
+            pull=pull,
         )
         await commit(Reason.ANSWERED, text=text)
     elif job.canceled_by:

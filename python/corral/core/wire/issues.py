@@ -15,6 +15,7 @@ from enum import StrEnum
 from typing import Annotated, Final
 
 from corral.core import codec
+from corral.core.text import fit_code_span
 from corral.core.wire.values import (
     FilledId,
     Flag,
@@ -24,6 +25,7 @@ from corral.core.wire.values import (
     OptionalText,
     PositiveNumber,
     Text,
+    format_text,
     require_number,
 )
 
@@ -33,6 +35,7 @@ QUERY: Final = "/corral-issues"
 _PROJECT_MARK: Final = "in:"
 NUMBERS_MAX: Final = 50
 OUTCOME_LINE_MAX_CHARS: Final = 300
+NAMES_MAX: Final = 20  # of an issue's blockers, and of its assignees
 TIME_MAX_S: Final = 2**35
 
 
@@ -52,6 +55,21 @@ class IssueState(StrEnum):
     UNKNOWN = "unknown"  # the forge did not say
 
 
+@dataclass(frozen=True, slots=True)
+class PullLink:
+    """An open pull request that does an issue. It may be anybody's, in any repository."""
+
+    number: PositiveNumber
+    url: Text
+
+
+def _read_names(value: object) -> list[str]:
+    return list(map(format_text, value[:NAMES_MAX])) if isinstance(value, list) else []
+
+
+Names = Annotated[tuple[str, ...], _read_names]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
     """One issue in a report. `title` is the forge's text."""
@@ -63,6 +81,10 @@ class Entry:
     open_pull: Number = 0  # the number of an open pull request from one of its tasks
     is_other_home: Flag = False  # that pull request is another home's, so no chat here may name it
     changed_s: Time = 0  # a non-writer's issue's last change, if the forge dates no edits
+    closing_pull: PullLink | None = None
+    assignees: Names = ()  # their logins, without the token's own
+    blockers: Names = ()  # the open ones: "14", "owner/name#14", or "" if it is unreadable
+    is_in_cycle: OptionalFlag = False  # those lead to a cycle of blockers
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +142,10 @@ class Assignment:
     # Of a task that has moved here from another agent, as that one's `issue_terms.Terms` had them:
     mode_limit: OptionalText = ""  # it runs in no mode that allows more
     label: OptionalText = ""  # in place of this project's `issue_label`
+    # What else keeps it from starting:
+    heeds_links: OptionalFlag = False  # a blocker, or anybody's pull request that closes the issue
+    other_pulls: tuple[int, ...] = ()  # one of these, which other agents' tasks have opened
+    anyway: OptionalFlag = False  # not even the pull request of this agent's earlier task
 
 
 class Obstacle(StrEnum):
@@ -128,7 +154,8 @@ class Obstacle(StrEnum):
     CLOSED = "closed"  # or gone
     CHANGED = "changed"  # its digest
     UNLABELLED = "unlabelled"
-    HAS_PULL = "has_pull"  # an earlier task's pull request is open
+    HAS_PULL = "has_pull"  # an earlier task's pull request is open, or a `closing_pull`
+    BLOCKED = "blocked"  # only with `heeds_links`; the task waits
     NO_PROJECT = "no_project"  # or that no longer has this repository or a token
     NO_CLONE = "no_clone"  # the bridge sends it again later
     NO_FORGE = "no_forge"  # the forge did not respond; likewise
@@ -192,6 +219,10 @@ class Result:
     cause: OptionalText = ""  # a `PauseCause`, if that has kept the model from being called
     detail: OptionalText = ""  # Corral's sentence on that cause, in Markdown
     holders: tuple[Holder, ...] = ()  # if no clone is free
+    # As those of an `Entry`, if they are the obstacle:
+    closing_pull: PullLink | None = None
+    blockers: Names = ()
+    is_in_cycle: OptionalFlag = False
     outcome: OptionalText = ""  # an `Outcome`, if the agent has stated one in this turn
     outcome_line: OptionalText = ""  # the agent's text, redacted
 
@@ -216,6 +247,12 @@ class LabelEvent:
     # A renamed label can go and return with the same `id`. This differs each time that it is seen.
     sighting: OptionalText = ""
     title: OptionalText = ""  # the forge's text, of an issue that is handed over
+
+
+def describe_assignees(logins: Sequence[str]) -> str:
+    """Return Markdown such as "assigned to `ann`, `bob`"."""
+    names = (f"`{fit_code_span(login)}`" for login in logins[:NAMES_MAX])
+    return f"assigned to {', '.join(names)}"
 
 
 def encode_query(numbers: Sequence[int], project: str = "") -> str:

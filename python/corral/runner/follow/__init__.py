@@ -16,6 +16,7 @@ Start at `follower`, which the rest of the runner calls. A pull request then tak
 `branch_moves` tells whether somebody else has moved the branch, and `poll_failures` who is told of
 failing polls. `records` and `snapshots` define the stored data. `texts` and `overview` have the
 wording. `labels` polls for issues that are handed over by a label, within the same budget.
+So does `blocker_polls` for what blocks waiting tasks, through its child `blockers_main`.
 `merge_orders` compares the pull requests on one base with each other.
 `writer_checks` finds the projects whose forge does not say who may write.
 

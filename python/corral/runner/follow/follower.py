@@ -94,11 +94,12 @@ class Follower:
         directory = channels / f"pulls-{agent}"
         self._store = RecordStore(directory / source, spool)
         self._tracker = JournalTracker(scope, plan, self._store, git.homes, self._poll_soon)
+        self.budgets = RequestBudgets(directory)
         context = PollerContext(
             plan=plan,
             git=git,
             store=self._store,
-            budgets=RequestBudgets(directory),
+            budgets=self.budgets,
             homes=conversations.locate_homes(agent, channels),
             is_in_use=self._is_in_use,
             may_be_in_use=partial(self._is_in_use, asks_git=False),

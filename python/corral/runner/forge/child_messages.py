@@ -36,6 +36,8 @@ class IssueQuery(NamedTuple):
     route: ForgeRoute
     branches: Mapping[int, Sequence[str]]  # those of its earlier tasks, by the issue's number
     timeout_s: float
+    wants_links: bool = True  # its blockers and its closing pull request
+    other_pulls: Mapping[int, Sequence[int]] = {}  # those of other agents' tasks, likewise
 
 
 class IdentityQuery(NamedTuple):

@@ -53,6 +53,8 @@ class Issue(NamedTuple):
     labels: tuple[str, ...] = ()
     updated: str = ""  # the forge's time of its last change
     attachments: tuple[tuple[str, str], ...] = ()  # on Gitea: each `Upload`'s key and name, by age
+    assignees: tuple[str, ...] = ()
+    open_blockers: int = 0  # their number, which only GitHub states here
 
     def has_label(self, name: str) -> bool:
         return any(is_same_label(name, label) for label in self.labels)

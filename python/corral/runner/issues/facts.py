@@ -1,10 +1,13 @@
 """What the forge says about an issue, and whether its task may start. No I/O."""
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from http import HTTPStatus
+from typing import Final, NamedTuple
 
 from corral.core.issue_labels import is_same_label
-from corral.core.wire.issues import Assignment, IssueState, Obstacle
+from corral.core.wire.issues import Assignment, IssueState, Obstacle, PullLink
+
+REFUSALS: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
 
 
 class IssueFacts(NamedTuple):
@@ -20,6 +23,11 @@ class IssueFacts(NamedTuple):
     forge_time_s: int = 0  # when it was read, by the forge's clock
     changed_s: int = 0  # as that of an `Entry`
     is_token_refused: bool = False  # that is the `error`
+    # As those of an `Entry`:
+    closing_pull: PullLink | None = None
+    assignees: Sequence[str] = ()
+    blockers: Sequence[str] = ()
+    is_in_cycle: bool = False
 
 
 def find_obstacle(assignment: Assignment, facts: IssueFacts, label: str) -> Obstacle | None:
@@ -28,7 +36,7 @@ def find_obstacle(assignment: Assignment, facts: IssueFacts, label: str) -> Obst
         return Obstacle.NO_FORGE
     if facts.state != IssueState.OPEN:
         return Obstacle.CLOSED
-    if facts.open_pulls:
+    if facts.closing_pull or (facts.open_pulls and not assignment.anyway):
         return Obstacle.HAS_PULL
     if assignment.digest not in ("", facts.digest):
         return Obstacle.CHANGED
@@ -37,4 +45,4 @@ def find_obstacle(assignment: Assignment, facts: IssueFacts, label: str) -> Obst
             return Obstacle.UNLABELLED
         if not facts.is_by_writer:  # its author has lost access, so the task could not read it
             return Obstacle.CHANGED
-    return None
+    return Obstacle.BLOCKED if facts.blockers else None

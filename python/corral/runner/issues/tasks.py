@@ -6,14 +6,16 @@ because their journals lead to its pull requests.
 
 import contextlib
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from corral.core import logs
 from corral.core.text import join_paragraphs
+from corral.core.wire.issue_looks import LookQuery
 from corral.core.wire.issues import (
+    NAMES_MAX,
     Assignment,
     Entry,
     IssueState,
@@ -22,6 +24,7 @@ from corral.core.wire.issues import (
     PauseCause,
     Report,
     Result,
+    describe_assignees,
 )
 from corral.core.wire.run_facts import RunFacts
 from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
@@ -33,6 +36,7 @@ from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.issues import texts
 from corral.runner.issues.check_hints import CheckHint
 from corral.runner.issues.facts import IssueFacts, find_obstacle
+from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
@@ -45,6 +49,8 @@ SESSIONS_MAX: Final = 8  # remembered for each issue
 BRANCHES_MAX: Final = 4  # of each of those
 _CHILD: Final = f"{__package__}.lookup_main"
 
+type PollBlockers = Callable[[ForgeRoute, Sequence[int]], Awaitable[Mapping[int, IssueFacts]]]
+
 _log = logs.get("cowboy.runner")
 
 
@@ -53,6 +59,7 @@ class Start(NamedTuple):
 
     prompt: bytes = b""
     refusal: RunResult | None = None
+    note: str = ""  # for the reply
 
 
 class IssueTasks:
@@ -115,6 +122,35 @@ class IssueTasks:
             suggests_check=not has_check and self._open_hint(project).claim(entries),
         )
 
+    async def look(self, query: LookQuery, poll: PollBlockers, checkouts: Checkouts) -> Report:
+        """Return what the forge says about some issues. A refusal will not pass by itself."""
+        route = self._find_route(query.project, query.repository)
+        if route is None or not route["token"]:
+            return Report(refusal=texts.NO_FORGE.format(project=query.project))
+        numbers = list(query.issues)
+        if query.is_poll:
+            await self._remove_stale_clones(query, checkouts)
+            found = await poll(route, numbers)
+        else:
+            no_branches: dict[int, dict[str, str]] = {number: {} for number in numbers}
+            facts = await self._ask(route, no_branches, other_pulls=query.issues)
+            found = dict(zip(numbers, facts, strict=True))
+        if refused := [one.error for one in found.values() if one.is_token_refused]:
+            return Report(refusal=texts.format_unreadable(refused[0]))
+        return Report(entries=tuple(_describe_issue(*item, ()) for item in found.items()))
+
+    async def _remove_stale_clones(self, query: LookQuery, checkouts: Checkouts) -> None:
+        """A start from before a task was blocked may have left a clone without its blocker."""
+        for number in query.issues:
+            index = self._open_index(query.repository, number)
+            with contextlib.suppress(OSError):
+                for session in index.read_record(records.ISSUE_SESSIONS)[-1:]:
+                    await checkouts.remove_unused(Channel(self._channels, session), query.project)
+
+    def _find_route(self, project: str, repository: str) -> ForgeRoute | None:
+        route = self._plan.forges.get(project)
+        return route if route and identify_repository(route) == repository else None
+
     def _open_hint(self, project: str) -> CheckHint:
         return CheckHint(self._channels, self._agent, project)
 
@@ -176,34 +212,38 @@ class IssueTasks:
             repeated = instructions if is_retry else ""
             return Start(os.fsencode(join_paragraphs(text, repeated)))
         self._open_hint(assignment.project).confirm(assignment.number)
-        if found := await self._find_obstacle(channel, assignment):
+        found = await self._look_again(channel, assignment)
+        if isinstance(found, Result):
             return Start(refusal=report_obstacle(found))
         channel.write_record(records.ISSUE, record | {"task": request.origin.task}, flush=True)
-        return Start(os.fsencode(join_paragraphs(instructions, text)))
+        note = f"The issue is {describe_assignees(found.assignees)}." if found.assignees else ""
+        return Start(os.fsencode(join_paragraphs(instructions, text)), note=note)
 
     def record_answer(self, channel: Channel) -> None:
         """Clear the stated outcome, because a person has answered a question within the turn."""
         with contextlib.suppress(OSError):  # the answer must still reach the agent
             outcomes.clear_outcome(channel)
 
-    async def _find_obstacle(self, channel: Channel, assignment: Assignment) -> Result | None:
+    async def _look_again(self, channel: Channel, assignment: Assignment) -> Result | IssueFacts:
+        """Return the result of a task that must not start, or else its issue's facts."""
         project = channel.read_record(records.PROJECT).get("name", "")
-        route = self._plan.forges.get(project)
-        if route is None or identify_repository(route) != assignment.repository:
+        route = self._find_route(project, assignment.repository)
+        if route is None:
             return Result(obstacle=Obstacle.NO_PROJECT)
         own = _list_branches(channel)  # a task that begins again may have opened its pull request
         branches = self._map_branches(assignment.repository, assignment.number)
         others = {branch: home for branch, home in branches.items() if branch not in own}
-        (facts,) = await self._ask(route, {assignment.number: others})
+        (facts,) = await self._ask(
+            route,
+            {assignment.number: others},
+            wants_links=assignment.heeds_links and not own,  # its own pull request closes it
+            other_pulls={assignment.number: assignment.other_pulls},
+        )
         label = assignment.label or self._plan.projects[project].get("issue_label") or ""
         obstacle = find_obstacle(assignment, facts, label)
         if obstacle is Obstacle.UNLABELLED:
             self._on_unlabelled(project, assignment.number)
-        if obstacle is not Obstacle.NO_FORGE:
-            return Result(obstacle=obstacle) if obstacle else None
-        cause = PauseCause.TOKEN if facts.is_token_refused else PauseCause.NO_FORGE
-        detail = texts.format_unreadable(facts.error) if facts.error else ""
-        return Result(obstacle=obstacle, cause=cause, detail=detail)
+        return _describe_obstacle(obstacle, facts) if obstacle else facts
 
     def _open_index(self, repository: str, number: int) -> RecordSet:
         """Return the holder of an issue's list of conversations. All sources share it."""
@@ -218,13 +258,16 @@ class IssueTasks:
         return homes
 
     async def _ask(
-        self, route: ForgeRoute, branches: Mapping[int, Mapping[str, str]]
+        self, route: ForgeRoute, branches: Mapping[int, Mapping[str, str]], **options: Any
     ) -> list[IssueFacts]:
-        """Return the facts of each issue in `branches`. The runner has no TLS, so a child asks."""
+        """Return the facts of each issue in `branches`. The runner has no TLS, so a child asks.
+
+        `options` are the further fields of an `IssueQuery`.
+        """
         if not branches:
             return []
         wanted = {number: list(names) for number, names in branches.items()}
-        query = IssueQuery(route, wanted, FORGE_TIMEOUT_S)
+        query = IssueQuery(route, wanted, FORGE_TIMEOUT_S, **options)
         timeout_s = START_TIMEOUT_S + FORGE_TIMEOUT_S
         found = await call_child(self._git, _CHILD, query, list[IssueFacts], timeout_s)
         if isinstance(found, ChildFailure):
@@ -238,6 +281,17 @@ def report_obstacle(found: Result) -> RunResult:
     text = texts.OBSTACLES[found.obstacle or Obstacle.NO_FORGE].encode()
     facts = RunFacts(issue_result=found)
     return RunResult(RunOutcome.COMPLETED, text, "", went=True).with_facts(facts)
+
+
+def _describe_obstacle(obstacle: Obstacle, facts: IssueFacts) -> Result:
+    if obstacle is Obstacle.NO_FORGE:
+        cause = PauseCause.TOKEN if facts.is_token_refused else PauseCause.NO_FORGE
+        detail = texts.format_unreadable(facts.error) if facts.error else ""
+        return Result(obstacle=obstacle, cause=cause, detail=detail)
+    if obstacle is Obstacle.BLOCKED:
+        blockers = tuple(facts.blockers)
+        return Result(obstacle=obstacle, blockers=blockers, is_in_cycle=facts.is_in_cycle)
+    return Result(obstacle=obstacle, closing_pull=facts.closing_pull)
 
 
 def _locate_repository(route: ForgeRoute) -> str:
@@ -255,6 +309,10 @@ def _describe_issue(number: int, facts: IssueFacts, own_branches: Sequence[str])
         open_pull=max(own or facts.open_pulls.values(), default=0),
         is_other_home=bool(facts.open_pulls) and not own,
         changed_s=facts.changed_s,
+        closing_pull=facts.closing_pull,
+        assignees=tuple(facts.assignees[:NAMES_MAX]),
+        blockers=tuple(facts.blockers[:NAMES_MAX]),
+        is_in_cycle=facts.is_in_cycle,
     )
 
 

@@ -161,6 +161,15 @@ class Checkouts:
         deadline_s = asyncio.get_running_loop().time() + REMOTE_TIMEOUT_S
         return await self._confirm_pushes(checkout, project, deadline_s)
 
+    async def remove_unused(self, channel: Channel, project: str) -> None:
+        """Remove a conversation's clone if it could make room, so that its next one is fresh."""
+        entry = self.paths.locate_entry(project, channel.directory.name)
+        checkout = self.paths.locate(entry)
+        if os.path.lexists(checkout) and checkout not in self._places.removing:  # noqa: ASYNC240
+            deadline_s = asyncio.get_running_loop().time() + REMOTE_TIMEOUT_S
+            with self._places.claim(checkout):
+                await self._remove_if_unused(checkout, entry, deadline_s)
+
     async def discard(self, checkouts: Collection[Path], versions: Collection[str]) -> None:
         """Delete each clone with all its work, if it is idle and still has one of the versions."""
         await self._remove_leftovers()  # a kill may have interrupted the same request

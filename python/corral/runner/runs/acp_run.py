@@ -111,6 +111,7 @@ class AcpRun(BaseRun):
         # The pool gives no conversation to an answer whose question has been closed.
         self._is_answer = self._conversation is None or self._conversation.question is not None
         self._is_from_corral = False  # the reply has no text of the agent's
+        self._issue_note = ""  # what the look before a task's start has for the reply
         self._owes_pushes = False  # a late message must report them
         self._task: asyncio.Task[None] | None = None
         self._consultation: asyncio.Task[Any] | None = None
@@ -360,6 +361,8 @@ class AcpRun(BaseRun):
             notes = retry_notes.read_notes(conversation.workplace.channel, is_retry=is_retry)
             if is_retry or not self._request.order.has_move:
                 conversation.current.transcript.carry_notes(notes)
+            if self._issue_note:
+                conversation.current.transcript.add_endnote(self._issue_note, is_news=False)
             return None
         question = conversation.question
         if question is None or conversation.connection.has_exited:
@@ -395,6 +398,7 @@ class AcpRun(BaseRun):
             self._is_from_corral = True
             return start.refusal
         self.replace_prompt(start.prompt)
+        self._issue_note = start.note
         return None
 
     def _add_shared_cause(self, conversation: Conversation, result: RunResult) -> RunResult:

@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from corral.core.wire import issue_drops, issue_pulls, issue_terms, issues, pulls, work
+from corral.core.wire import issue_drops, issue_looks, issue_pulls, issue_terms, issues, pulls, work
 from corral.runner.acp.session import task_terms
 from corral.runner.acp.source import AcpSource
 from corral.runner.protocol.messages import PrepareRequest
@@ -37,6 +37,13 @@ def start_query(
         return ReportRun(report, lambda found: replace(found, model=model).encode(), on_over)
     if terms_query := issue_terms.decode_query(request.prompt.decode(errors="replace")):
         return _report_terms(source, request, terms_query, on_over)
+    look_query = issue_looks.decode_query(request.prompt.decode(errors="replace"))
+    if look_query and source.follower:
+        from corral.runner.follow.blocker_polls import poll_blockers
+
+        poll = partial(poll_blockers, source.git, source.follower.budgets)
+        look = partial(source.issues.look, look_query, poll, source.checkouts)
+        return ReportRun(look, issues.Report.encode, on_over)
     pull_query = issue_pulls.decode_query(request.prompt.decode(errors="replace"))
     if pull_query and request.origin.conversations:
         from corral.runner.forge.reporting.pull_search import find_pulls

@@ -155,3 +155,19 @@ def test_no_number_or_link_is_dropped_in_silence(parts):
     for number, (item, _) in zip(numbers, parts, strict=True):
         assert number in {*taken, *(passed_on if item == "{}" else arguments.mentioned)}
     assert taken <= set(range(901, numbers.stop))
+
+
+def test_anyway_applies_to_the_issues_before_it():
+    cases = {
+        "5 anyway": {5},
+        "#5, 6 **Anyway**!": {5, 6},
+        "5,\n6 anyway: add tests": {5, 6},
+        "\n- 5\n- 6 (anyway) - add tests\n- 7": {6},
+        f"{SHOP}/issues/5 anyway.": {5},
+        "5: do it anyway": set(),
+    }
+    for text, numbers in cases.items():
+        assert {one.number for one in parse_command(f"!issue {text}").anyway} == numbers, text
+    assert parse(" 5 anyway: add tests") == {5: "add tests"}
+    for text in ("anyway", "5 anyway 6", "5 anywayish", "5 not anyway"):
+        assert "Nothing was started" in parse_command(f"!issue {text}")

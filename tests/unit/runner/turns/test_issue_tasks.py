@@ -4,6 +4,7 @@ import pytest
 
 from corral.core.wire import issue_pulls, issues, run_facts
 from corral.core.wire.chats import Chat as Origin
+from corral.core.wire.issue_looks import LookQuery
 from corral.core.wire.issues import Assignment, IssueState, Obstacle, PauseCause
 from corral.core.wire.steering import STEER_ID
 from corral.local.servers.wait import until_true
@@ -340,3 +341,31 @@ async def test_a_task_takes_the_place_of_an_ended_task_before_a_chats(runner, de
     for number in (1, 2):
         await runner.say(f"Do issue {number}.", **describe_task(number))
     assert await runner.say("sh echo $PPID") == process
+
+
+async def test_a_blocked_task_starts_from_a_fresh_clone(backlog, mock):
+    async def poll():
+        query = LookQuery("shop", backlog.repository, {1: ()}, is_poll=True).encode()
+        chat = Origin(steer=True).encode().encode()
+        reply = await backlog.runner.say(query, approval=STEER_ID, chat=chat, session="query")
+        return issues.decode_report(reply)
+
+    await backlog.send(1, "show cwd")  # leaves a clone without work, as a provider's outage does
+    mock.links.block(1, by=2)
+    _, facts = await backlog.send(1, "show cwd", heeds_links=True)
+    assert (facts.obstacle, facts.blockers) == (Obstacle.BLOCKED, ("2",))
+    merge = mock.add_commit("main", {"coupon.py": "RATE = 10\n"})
+    mock.links.close(2)
+    assert (await poll()).entries[0].blockers == ()
+    reply, _ = await backlog.send(1, "sh git rev-parse HEAD", heeds_links=True)
+    assert merge in reply
+    mock.token = "replaced"
+    assert "has expired or is invalid" in (await poll()).refusal
+
+
+async def test_a_task_gives_way_to_a_closing_pull_request_unless_it_is_its_own(backlog, mock):
+    await backlog.send(1, f"sh {OPEN} --body 'Closes #1'", heeds_links=True)
+    assert await backlog.find_obstacle(1, heeds_links=True, continues=True) is None
+    _, facts = await backlog.send(1, "show cwd", session="again", heeds_links=True)
+    assert (facts.obstacle, facts.closing_pull.number) == (Obstacle.HAS_PULL, 3)
+    assert await backlog.find_obstacle(1, session="again", anyway=True) is None

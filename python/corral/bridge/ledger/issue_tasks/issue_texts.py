@@ -7,13 +7,16 @@ from typing import Final
 
 from corral.bridge.budgets import format_time
 from corral.bridge.domain import Reason
-from corral.bridge.ledger.issue_tasks.blocker_texts import describe_blockers
+from corral.bridge.ledger.issue_tasks.blocker_texts import (
+    describe_blockers,
+    offer_override,
+)
 from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET
 from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
 from corral.bridge.ledger.issue_tasks.pause_texts import CAUSES
 from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
-from corral.core.wire.issues import Obstacle
+from corral.core.wire.issues import Obstacle, PullLink
 
 NOT_RETRIED: Final = "I did not retry this task, because the issue has another one by now."
 _AFTER_PAUSE: Final = (
@@ -27,9 +30,10 @@ _OBSTACLES: Final[Mapping[str, str]] = {
     Obstacle.CLOSED: "the issue is closed",
     Obstacle.CHANGED: "its title or description has changed since it was accepted",
     Obstacle.UNLABELLED: "its label was removed",
-    Obstacle.HAS_PULL: "an earlier task's pull request is still open",
+    Obstacle.HAS_PULL: "a pull request is already open for it",
     Obstacle.NO_PROJECT: "the agent no longer has this repository as a project with a token",
     Ending.WITHDRAWN: "its label was removed",
+    Ending.TAKEN: "another agent has taken it",
     Ending.EXPIRED: "it has waited for a week",
     Ending.KEPT_FAILING: "it kept failing while other tasks worked",
 }
@@ -70,8 +74,12 @@ def format_pause(cause: str, until: str) -> str:
     )
 
 
-def format_obstacle(obstacle: Obstacle, number: str, *, was_paused: bool) -> str:
+def format_obstacle(
+    obstacle: Obstacle, number: str, *, was_paused: bool, pull: PullLink | None = None
+) -> str:
     verb = "go on" if was_paused else "start"
+    if pull:
+        return f"I did not {verb}, because {describe_closing_pull(pull)}. {offer_override(number)}"
     text = f"I did not {verb}, because {_OBSTACLES[obstacle]}."
     if obstacle is Obstacle.CHANGED:
         return f"{text} Read it again. To hand it over as it is now, send `!issue {number}`."
@@ -85,6 +93,21 @@ def describe_ending(task: IssueTask) -> str:
         return _ENDINGS.get(reason, "it failed")
     verb = "it did not go on after its pause" if task.paused_at else "not started"
     return f"{verb}, because {_OBSTACLES[reason]}"
+
+
+def describe_closing_pull(pull: PullLink) -> str:
+    return f"{link_pull(pull.number, pull.url)} is already open for it"
+
+
+def link_pull(number: int, url: str | None) -> str:
+    """Return a pull request's name, as a link unless the forge's URL could end that."""
+    name = f"pull request {number}"
+    return f"[{name}]({url})" if URL.fullmatch(url or "") else name
+
+
+def format_taken(task: IssueTask) -> str:
+    text = f"Issue {task.number}: I did not start, because {_OBSTACLES[Ending.TAKEN]}."
+    return f"{text} {offer_override(task.number)}"
 
 
 def describe_wait(task: IssueTask, now: datetime, time_zone: str = "UTC") -> str:

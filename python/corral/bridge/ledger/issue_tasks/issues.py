@@ -43,6 +43,7 @@ class Ending(StrEnum):
     WITHDRAWN = "withdrawn"  # its label was removed while it waited
     DROPPED = "dropped"  # `!drop` has deleted its clones since it ended
     EXPIRED = "expired"  # it has waited for a week
+    TAKEN = "taken"  # another agent has begun its issue while it waited
     KEPT_FAILING = "kept_failing"  # its starts have failed while other tasks worked
 
 
@@ -110,6 +111,11 @@ class IssueTask:
         return self.state == IssueTaskState.WAITING and not self.continues
 
     @property
+    def heeds_others(self) -> bool:
+        """Whether its start looks for blockers and others' work. A paused task has begun."""
+        return not (self.anyway or self.paused_at)
+
+    @property
     def is_blocked(self) -> bool:
         """Whether it waits for its `blockers` to close."""
         return self.state == IssueTaskState.WAITING and self.own_wait == BLOCKER
@@ -143,6 +149,7 @@ class IssueRequest:
     by_label: bool = False
     instructions: str = ""
     model: Model = DEFAULT_MODEL
+    anyway: bool = False  # whatever blocks the issue, and whoever else does it
 
     @property
     def task_id(self) -> str:
@@ -153,6 +160,7 @@ class Acceptance(StrEnum):
     TAKEN = "taken"
     CONTINUED = "continued"  # taken, in the conversation and clone of a stopped task
     OPEN = "open"  # the issue has an open task, which may be another home's
+    OTHER_AGENT = "other_agent"  # likewise, with another agent
     FULL = "full"  # `WAITING_MAX` tasks wait
 
 
@@ -170,6 +178,8 @@ async def accept(connection: Connection, request: IssueRequest) -> Accepted:
         issue = (request.ghost, request.repository, request.number)
         if row := await connection.fetchrow(SQL["read_open"], *issue):
             return Accepted(Acceptance.OPEN, IssueTask.of(row))
+        if not request.anyway and (row := await connection.fetchrow(SQL["read_any"], *issue[1:])):
+            return Accepted(Acceptance.OTHER_AGENT, IssueTask.of(row))
         if await connection.fetchval(SQL["count_waiting"], request.ghost) >= WAITING_MAX:
             return Accepted(Acceptance.FULL)
         await _insert_task(connection, request)
@@ -205,6 +215,8 @@ async def _insert_task(connection: Connection, request: IssueRequest) -> None:
     )
     if request.title:
         await connection.execute(SQL["set_title"], request.task_id, storable(request.title))
+    if request.anyway:
+        await connection.execute(SQL["set_anyway"], request.task_id)
     if request.model != DEFAULT_MODEL:
         model = (request.model.value, request.model.name)
         await connection.execute(SQL["set_model"], request.task_id, *model)

@@ -17,6 +17,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Reason, State, storable
 from corral.bridge.ledger import background, restores
 from corral.bridge.ledger.issue_tasks import issues
+from corral.bridge.ledger.issue_tasks.blockers import list_other_pulls
 from corral.bridge.ledger.queue.jobs import Change, Job
 from corral.bridge.ledger.queue.lease import LeasedJob, Write
 from corral.bridge.ledger.schedules.runs import read_time_zone
@@ -238,6 +239,10 @@ class JobRun:
         task = self.issue
         if task is None:
             return chat
+        other_pulls = {}
+        if task.heeds_others:
+            issue = (task.ghost, task.repository, [task.number])
+            other_pulls = await self.lease.read_with(lambda rows: list_other_pulls(rows, *issue))
         assignment = Assignment(
             project=task.project,
             repository=task.repository,
@@ -250,6 +255,9 @@ class JobRun:
             model=task.model,
             mode_limit=task.mode_limit,
             label=task.label,
+            heeds_links=task.heeds_others,
+            other_pulls=other_pulls.get(task.number, ()),
+            anyway=task.anyway,
         )
         unprompted = not job.rules.is_prompted
         return replace(chat, issue=assignment, unprompted=unprompted, one_off=False, lineage="")

@@ -11,6 +11,7 @@ from urllib.parse import quote, urlsplit
 import aiohttp
 
 from corral.core.issue_labels import is_same_label
+from corral.core.wire.issues import PullLink
 from corral.runner.forge.api.client import Client, ForgeError, convert_shape_errors
 from corral.runner.forge.facts import (
     TIME_FORMAT,
@@ -262,6 +263,10 @@ class Forge(ABC):
     @abstractmethod
     async def read_history(self, subject: Issue | Pull) -> History:
         """Return the last edits of the title and the description, as far as the forge has them."""
+
+    @abstractmethod
+    async def list_closing_pulls(self, number: int) -> list[PullLink]:
+        """Return the open pull requests that the forge links to an issue as closing it."""
 
     @abstractmethod
     async def _list_issues_by_label(self, label: str) -> list[Issue]:

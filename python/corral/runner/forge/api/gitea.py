@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import aiohttp
 
+from corral.core.wire.issues import PullLink
 from corral.runner.forge.api import gitea_conflicts, gitea_rules, github_formats
 from corral.runner.forge.api.base import (
     Forge,
@@ -21,6 +22,7 @@ from corral.runner.forge.api.base import (
 )
 from corral.runner.forge.api.client import PAGES_MAX, ForgeError
 from corral.runner.forge.api.github_formats import parse_comment, parse_login
+from corral.runner.forge.api.issue_links import parse_gitea_closing
 from corral.runner.forge.facts import (
     Check,
     CheckState,
@@ -415,6 +417,9 @@ class Gitea(Forge):
             await self.read_repository()  # a hidden repository also gives 404
             return None
         return None if item.get("pull_request") else github_formats.parse_issue(item)
+
+    async def list_closing_pulls(self, number: int) -> list[PullLink]:
+        return parse_gitea_closing(await self._list_events(number, "pull_ref", "comment_ref"))
 
     async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="open", type="issues", labels=label)

@@ -7,6 +7,7 @@ from urllib.parse import quote, urlsplit
 
 import aiohttp
 
+from corral.core.wire.issues import PullLink
 from corral.runner.forge.api.base import (
     Forge,
     format_hidden_address,
@@ -30,6 +31,7 @@ from corral.runner.forge.api.github_formats import (
     parse_login,
     parse_pull,
 )
+from corral.runner.forge.api.issue_links import GITHUB_CLOSING_FIELDS, parse_github_closing
 from corral.runner.forge.facts import (
     Check,
     Comment,
@@ -217,6 +219,10 @@ class GitHub(Forge):
         if edit := _parse_edit(fields):
             edits.append(edit)
         return History(edits, format_time(fields["createdAt"]))
+
+    async def list_closing_pulls(self, number: int) -> list[PullLink]:
+        fields = await self._query_graphql("issue", number, GITHUB_CLOSING_FIELDS)
+        return parse_github_closing(fields)
 
     async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="open", labels=label)

@@ -48,6 +48,8 @@ def parse_issue(item: Any) -> Issue:
         author=parse_login(item["user"]),
         is_by_bot=_is_bot(item["user"]),
         labels=tuple(str(label["name"]) for label in item.get("labels") or ()),
+        assignees=tuple(map(parse_login, item.get("assignees") or ())),
+        open_blockers=int((item.get("issue_dependencies_summary") or {}).get("blocked_by") or 0),
         updated=format_time(item["updated_at"]) if item.get("updated_at") else "",
         attachments=tuple((asset["uuid"], asset["name"]) for asset in assets),
     )

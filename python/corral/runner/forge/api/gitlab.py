@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import aiohttp
 
+from corral.core.wire.issues import PullLink
 from corral.runner.forge.api import gitlab_checks, gitlab_notes
 from corral.runner.forge.api.base import (
     DELETED_USER,
@@ -19,6 +20,7 @@ from corral.runner.forge.api.base import (
     sort_comments,
 )
 from corral.runner.forge.api.client import ForgeError
+from corral.runner.forge.api.issue_links import parse_gitlab_closing
 from corral.runner.forge.facts import (
     Check,
     Comment,
@@ -283,6 +285,14 @@ class GitLab(Forge):
                     return History(_list_edits(widget), format_time(item["createdAt"]))
         return History()
 
+    async def list_closing_pulls(self, number: int) -> list[PullLink]:
+        try:
+            return parse_gitlab_closing(await self.client.read_pages(f"/issues/{number}/closed_by"))
+        except ForgeError as error:
+            if not error.is_refusal:
+                raise
+            return []
+
     async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="opened", labels=label)
         issues = [_parse_issue(item) for item in items if not item["confidential"]]
@@ -364,6 +374,7 @@ def _parse_issue(item: Any) -> Issue:
         body=item["description"] or "",
         author=_parse_author(item),
         labels=tuple(map(str, item.get("labels") or ())),
+        assignees=tuple(str(user["username"]) for user in item.get("assignees") or ()),
         updated=format_time(item["updated_at"]) if item.get("updated_at") else "",
     )
 
