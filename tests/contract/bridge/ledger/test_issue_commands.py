@@ -99,7 +99,7 @@ async def test_one_reply_says_what_was_taken_and_why_the_rest_was_not(chat, runn
     }
     await chat.start()
     reply = await runner.ask(f"!issue 1 2 3 4 {URL}/issues/5 {URL}x/issues/6 7: Add tests.")
-    taken, refused, _ = (part.splitlines()[1:] for part in reply.split("\n\n"))
+    taken, refused, _, _ = (part.splitlines()[1:] for part in reply.split("\n\n"))
     assert [line.split()[1] for line in taken] == ["#1", "#5"]
     assert refused == [
         "- #6: its link is not to this project's repository.",

@@ -66,7 +66,7 @@ class State(StrEnum):
     FAILED = auto()
     UNKNOWN = auto()
     NOT_STARTED = auto()  # for a reason that a person can remove
-    SKIPPED = auto()  # another pull request is open for its issue
+    SKIPPED = auto()  # its issue has another pull request, or another agent's task
     STOPPED = auto()
     DROPPED = auto()
     WITHDRAWN = auto()
@@ -113,6 +113,7 @@ _ENDINGS: Final[Mapping[str, State]] = {
     Obstacle.UNLABELLED: State.WITHDRAWN,
     Obstacle.CLOSED: State.ISSUE_CLOSED,
     Obstacle.HAS_PULL: State.SKIPPED,
+    Ending.TAKEN: State.SKIPPED,
     Obstacle.CHANGED: State.NOT_STARTED,
     Obstacle.NO_PROJECT: State.NOT_STARTED,
     Kind.TASK_CAP: State.CAPPED,
