@@ -45,7 +45,7 @@ _FINISHED: Final = {
     State.MERGED: "merged",
     State.REJECTED: "closed unmerged",
     State.ISSUE_CLOSED: "with a closed issue",
-    State.SKIPPED: "with another pull request",
+    State.SKIPPED: "left to others",
     State.STOPPED: "stopped",
     State.DROPPED: "dropped",
     State.WITHDRAWN: "withdrawn",

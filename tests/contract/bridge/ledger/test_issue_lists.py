@@ -17,6 +17,11 @@ STORE_PULL = """INSERT INTO bridge_issue_facts (task_id, pull_number, pull_lifec
                 SELECT task_id, pull_number, $2, $3 FROM bridge_issues WHERE number = $1
                 ON CONFLICT (task_id) DO UPDATE
                    SET pull_number = excluded.pull_number, pull_lifecycle = $2, pull_facts = $3"""
+PUSH = """INSERT INTO bridge_pulls
+                 (ghost, pull, number, room_id, plain, owner, has_person, context_id, task)
+          SELECT ghost, 'p', 101, room_id, plain, sender, true, context_id, job_id
+            FROM bridge_delegations WHERE event_id = $1
+          ON CONFLICT (ghost, pull) DO UPDATE SET task = excluded.task"""
 
 
 async def ask(chat, command, sender=ALICE, room=DIRECT):
@@ -81,6 +86,28 @@ async def test_a_task_that_waits_for_a_retry_or_an_answer_does_not_run(chat, bac
     text, _ = await ask(chat, "!issues")
     assert "**Needs you**\n- 2: it waits for your approval\n\n**Later**\n- 1: waits until" in text
     assert text.endswith("because the model's usage limit is reached")
+
+
+async def test_the_reply_that_has_last_pushed_decides_whether_the_work_is_finished(chat, backlog):
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await backlog.settle()
+    await chat.ledger.execute("UPDATE bridge_issues SET reason = 'task_cap'")
+    await chat.ledger.execute(STORE_PULL, 1, Lifecycle.OPEN, codec.encode(make_pull()))
+    _, event = await ask(chat, "!issues 1")
+    going_on = await chat.write("Go on.", room=DIRECT, **reply(event))
+    assert await chat.outcome(going_on) == "answered"
+    assert "is unfinished" in (await ask(chat, "!issues"))[0]
+    await chat.ledger.execute(PUSH, going_on)
+    assert "**Ready**" in (await ask(chat, "!issues"))[0]
+
+    backlog.scripts = {1: FOREVER}
+    changing = await chat.write("Rename it.", room=DIRECT, **reply(event))
+    await chat.wait_for_row("SELECT true FROM bridge_delegations WHERE state = 'awaiting_task'")
+    await chat.ledger.execute(PUSH, changing)
+    await chat.write("!stop", room=DIRECT, **reply(event))
+    await chat.outcome(changing)
+    assert "- 1: stopped, so [pull request 101]" in (await ask(chat, "!issues"))[0]
 
 
 async def test_a_guest_sees_no_text_of_the_direct_chats_tasks(chat, backlog):

@@ -204,12 +204,12 @@ async def test_a_waiting_task_with_the_forges_facts(chat, backlog, roll_back):
     assert list_started(await roll_back()) == [1]
 
 
-@kind("bridge/issue_lists")
+@kind("bridge/issue_lists", "bridge/pushing_replies")
 async def test_a_waiting_task_with_a_title(chat, backlog, roll_back):
     chat.agent.card_answer = ports.Unreachable("offline")
     await chat.start(**SETTINGS)
     await backlog.accept(1)
-    await chat.ledger.execute("UPDATE bridge_issues SET title = 'Odd total'")
+    await chat.ledger.execute("UPDATE bridge_issues SET title = 'Tax', reply_reason = 'stopped'")
     assert list_started(await roll_back()) == [1]
 
 

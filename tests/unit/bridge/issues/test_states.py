@@ -57,6 +57,8 @@ CASES = [
     (READY | {"outcome": "asks"}, "asks", "101 is unfinished"),
     (READY | {"outcome": "failed"}, "gave_up", "101 is unfinished"),
     (READY | {"reason": "task_cap"}, "capped", "101 is unfinished"),
+    (READY | {"reason": "task_cap", "reply_reason": "answered"}, "ready", "is ready"),
+    (READY | {"reply_reason": "run_failed"}, "failed", "101 is unfinished"),
     (READY | {"reason": "stopped"}, "unfinished", "101 is unfinished"),
     (READY | {"pull_check": "found"}, "unknown", "whether it has finished is unknown"),
     (READY | {"forge": {"follow_up": FollowUp.DUE}}, "running", "being worked on"),

@@ -83,6 +83,7 @@ class IssueTask:
     stopped_by: str | None
     pull_number: int | None
     pull_url: str | None
+    reply_reason: str | None
     pull_check: str | None
     outcome: str | None
     outcome_line: str

@@ -8,13 +8,14 @@ from typing import Any, Final
 from corral.bridge.connection import Connection
 from corral.bridge.ledger.issue_tasks import forge_facts, states
 from corral.bridge.ledger.issue_tasks.forge_facts import NO_FACTS
-from corral.bridge.ledger.issue_tasks.issues import IssueTask, IssueTaskState
+from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask, IssueTaskState
 from corral.bridge.ledger.issue_tasks.states import Cost, OpenJob, Status, TaskFacts
 from corral.core.sqlfiles import load_sql
 from corral.core.wire.issues import Obstacle
 from corral.core.wire.pulls import Lifecycle
 
 SQL: Final = load_sql("corral.bridge", "sql/issue_lists.sql")
+_NOTHING_TO_DO: Final = (Obstacle.HAS_PULL, Obstacle.CLOSED, Ending.TAKEN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,5 +68,5 @@ def _rank_attempt(one: TaskFacts) -> tuple[bool, bool, bool]:
     return (
         task.state != IssueTaskState.ENDED or one.job is not None,
         pull is not None and pull.lifecycle is Lifecycle.OPEN,
-        bool(task.pull_number) or task.reason not in (Obstacle.HAS_PULL, Obstacle.CLOSED),
+        bool(task.pull_number) or task.reason not in _NOTHING_TO_DO,
     )

@@ -5,7 +5,7 @@ title, no text of the agent, no cost and no person's name.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum, auto
 from typing import Final, NamedTuple
@@ -228,6 +228,8 @@ def _judge_ended(task: IssueTask, forge: ForgeFacts) -> Status:
     if forge.is_issue_closed:
         rest = f", but {name} is still open" if pull else ""
         return Status(State.ISSUE_CLOSED, f"the issue is closed{rest}")
+    if task.reply_reason:  # the pull request is as that reply has left it
+        task = replace(task, reason=task.reply_reason, pull_check=None)
     ending = _judge_ending(task)
     if not task.pull_number:
         return ending
