@@ -33,7 +33,7 @@ def format_details(issue: Issue, names: Mapping[str, str], now: datetime, time_z
     """`names` has each agent's display name."""
     facts, task = issue.current, issue.current.task
     head = f"Issue {task.number} in {rows.quote(task.project, _TEXT_MAX_CHARS)}"
-    if title := rows.quote(task.title, _TEXT_MAX_CHARS):
+    if title := rows.quote_title(facts, _TEXT_MAX_CHARS):
         head += f": {title}"
     agent = names.get(task.ghost, task.ghost)
     if task.moved_from:

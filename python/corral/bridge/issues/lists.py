@@ -193,7 +193,7 @@ def _format_row(unit: Sequence[Issue], label: _Label) -> str:
         words += f", {size}"
     elif state is State.CAPPED and facts.cost:
         words += f" (spent: {rows.format_cost(facts.cost)})"
-    name = f"{label(facts.task)} {rows.quote(facts.task.title, _TITLE_MAX_CHARS)}".rstrip()
+    name = f"{label(facts.task)} {rows.quote_title(facts, _TITLE_MAX_CHARS)}".rstrip()
     return f"{name}: {words}{' (stale)' if facts.forge.staleness else ''}"
 
 

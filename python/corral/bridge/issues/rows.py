@@ -31,9 +31,13 @@ def quote(text: str, max_chars: int) -> str:
     return f"`{line}`" if line else ""
 
 
+def quote_title(facts: TaskFacts, max_chars: int) -> str:
+    return "" if facts.precedes_guest else quote(facts.task.title, max_chars)
+
+
 def quote_line(facts: TaskFacts, status: Status, max_chars: int) -> str:
     """Return what the agent has said, if the state rests on that."""
-    if status.state not in _STATED:
+    if status.state not in _STATED or facts.precedes_guest:
         return ""
     line = quote(facts.task.outcome_line, max_chars) or quote(facts.task.reply_start, max_chars)
     return f'"{line}"' if line else ""

@@ -17,17 +17,17 @@ SELECT i.task_id, t.cost, t.has_unpriced, t.is_guess
   FROM bridge_issues AS i, bridge_issue_cost(i.ghost, i.task_id, i.job_id) AS t
  WHERE i.task_id = ANY ($1::text[]) AND t.cost IS NOT NULL;
 
+-- name: before_guest
+-- Those of the tasks $1 whose direct chat has got a guest since.
+WITH guests AS MATERIALIZED (SELECT room_id, ghost, created_at FROM bridge_room_notices WHERE kind = 'guest')
+SELECT task_id FROM bridge_issues JOIN guests USING (room_id, ghost)
+ WHERE task_id = ANY ($1::text[]) AND created_at > accepted_at;
+
 -- name: list
 -- The tasks in room $1 or of owner $2, for the issues $3. If that is NULL, for each issue that has an
 -- open task or pull request, or a task that has ended in the last week.
-WITH own AS NOT MATERIALIZED (
-    SELECT * FROM bridge_issues WHERE room_id = $1 OR owner = $2
-), guests AS MATERIALIZED (
-    SELECT room_id, ghost, max(created_at) AS came_at FROM bridge_room_notices WHERE kind = 'guest' GROUP BY 1, 2
-)
-SELECT own.*, continues OR starts > 0 AND obstacle IS NULL AS has_conversation,
-       (came_at > accepted_at) IS TRUE AS precedes_guest
-  FROM own LEFT JOIN guests USING (room_id, ghost)
+WITH own AS NOT MATERIALIZED (SELECT * FROM bridge_issues WHERE room_id = $1 OR owner = $2)
+SELECT *, continues OR starts > 0 AND obstacle IS NULL AS has_conversation FROM own
  WHERE coalesce(number = ANY ($3::integer[]), (repository, number) IN (
            SELECT repository, number FROM own LEFT JOIN bridge_issue_facts USING (task_id)
             WHERE ended_at IS NULL OR ended_at > statement_timestamp() - interval '7 days'

@@ -1,7 +1,7 @@
 """`!issues`: the home's issue tasks, from the ledger alone."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -36,7 +36,7 @@ class IssueOverview:
         numbers = [int(word) for word in selection.split() if word != ALL]
         found = await self._read_tasks(notice, numbers)
         async with self.ledger.connection() as connection:
-            facts = await overview.read_facts(connection, list(map(_parse_task, found)))
+            facts = await overview.read_facts(connection, list(map(IssueTask.of, found)))
         now = datetime.now(UTC)
         issues = overview.group_issues(facts, now, self.time_zone)
         if not numbers:
@@ -71,7 +71,7 @@ class IssueOverview:
         row = next(row for row in found if row["task_id"] == task.task_id)
         is_here = (task.room_id, task.ghost) == (notice["room_id"], notice["ghost"])
         key = None
-        if row["precedes_guest"]:
+        if issue.current.precedes_guest:
             note = ""
         elif not row["has_conversation"]:
             note = details.NOT_STARTED if is_here and task.state != IssueTaskState.ENDED else ""
@@ -82,11 +82,3 @@ class IssueOverview:
         if is_here:
             await self.ledger.execute(SQL["link"], notice["notice_id"], task.task_id, key)
         return note
-
-
-def _parse_task(row: Row) -> IssueTask:
-    """What was said in a direct chat is not shown once a guest has come."""
-    task = IssueTask.of(row)
-    if row["precedes_guest"]:
-        return replace(task, title="", outcome_line="", reply_start="")
-    return task

@@ -32,15 +32,16 @@ class Issue:
 
 
 async def read_facts(connection: Connection, tasks: Sequence[IssueTask]) -> list[TaskFacts]:
-    """Return each task's facts, in the same order. It takes three statements."""
+    """Return each task's facts, in the same order. It takes four statements."""
     task_ids = [task.task_id for task in tasks]
     forge = await forge_facts.read_facts(connection, task_ids)
     rows = await connection.fetch(SQL["open_jobs"], task_ids)
     jobs = {row["issue"]: _parse_job(row) for row in rows}
     rows = await connection.fetch(SQL["costs"], task_ids)
     costs = {task_id: Cost(*cost) for task_id, *cost in rows}
+    private = {row["task_id"] for row in await connection.fetch(SQL["before_guest"], task_ids)}
     return [
-        TaskFacts(task, forge.get(key, NO_FACTS), jobs.get(key), costs.get(key))
+        TaskFacts(task, forge.get(key, NO_FACTS), jobs.get(key), costs.get(key), key in private)
         for key, task in zip(task_ids, tasks, strict=True)
     ]
 

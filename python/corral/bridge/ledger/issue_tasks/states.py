@@ -168,6 +168,7 @@ class TaskFacts:
     forge: ForgeFacts = NO_FACTS
     job: OpenJob | None = None
     cost: Cost | None = None
+    precedes_guest: bool = False  # its chat was direct then, and may no longer see its texts
 
 
 def add_costs(costs: Iterable[Cost | None]) -> Cost | None:
