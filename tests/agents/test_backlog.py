@@ -77,7 +77,7 @@ async def test_each_issue_gets_one_pull_request(lab, shop, alice):
         assert "- #1 `Cart`\n- #2 `Prices`" in first
         assert "- #4: it is closed.\n- #99: there is no such issue." in first
         assert "- #3 `Tax`" in second
-        assert "- #1: its pull request " in second
+        assert "- #1: its [pull request " in second
         pulls = shop.list_pulls()
         assert len({pull["head"]["label"] for pull in pulls}) == len(pulls) == 3
 

@@ -103,7 +103,7 @@ def _explain_pull(entry: Entry) -> str | None:
     """Return which pull request makes a task needless, or None."""
     pull = entry.closing_pull
     if entry.open_pull and not entry.is_other_home:
-        url = pull.url if pull and pull.number == entry.open_pull else ""
+        url = pull.url if pull else ""  # release 0.11 sends none
         return f"its {issue_texts.link_pull(entry.open_pull, url)} is still open"
     if pull:  # the issue's page shows it, whichever home has opened it
         return issue_texts.describe_closing_pull(pull)

@@ -81,7 +81,7 @@ class Entry:
     open_pull: Number = 0  # the number of an open pull request from one of its tasks
     is_other_home: Flag = False  # that pull request is another home's, so no chat here may name it
     changed_s: Time = 0  # a non-writer's issue's last change, if the forge dates no edits
-    closing_pull: PullLink | None = None
+    closing_pull: PullLink | None = None  # this home's `open_pull`, or else anybody's
     assignees: Names = ()  # their logins, without the token's own
     blockers: Names = ()  # the open ones: "14", "owner/name#14", or "" if it is unreadable
     is_in_cycle: OptionalFlag = False  # those lead to a cycle of blockers

@@ -18,7 +18,7 @@ class IssueFacts(NamedTuple):
     digest: str = ""  # of its title and description
     is_by_writer: bool = False
     labels: Sequence[str] = ()
-    open_pulls: Mapping[str, int] = {}  # their numbers, by the branches that were asked about
+    open_pulls: Mapping[str, PullLink] = {}  # by the branches that were asked about
     error: str = ""  # why its state is unknown
     forge_time_s: int = 0  # when it was read, by the forge's clock
     changed_s: int = 0  # as that of an `Entry`

@@ -118,10 +118,10 @@ class _Lookup:
                 return PullLink(pull.number, pull.url)
         return None
 
-    async def _find_open_pulls(self, branches: Sequence[str]) -> dict[str, int]:
-        numbers = {}
+    async def _find_open_pulls(self, branches: Sequence[str]) -> dict[str, PullLink]:
+        links = {}
         for branch in branches:
             pull = await self._forge.find_pull(branch)
             if pull and pull.state == "open":
-                numbers[branch] = pull.number
-        return numbers
+                links[branch] = PullLink(pull.number, pull.url)
+        return links

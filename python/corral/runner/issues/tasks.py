@@ -6,7 +6,7 @@ because their journals lead to its pull requests.
 
 import contextlib
 import os
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -22,6 +22,7 @@ from corral.core.wire.issues import (
     Obstacle,
     OtherProject,
     PauseCause,
+    PullLink,
     Report,
     Result,
     describe_assignees,
@@ -243,6 +244,10 @@ class IssueTasks:
         obstacle = find_obstacle(assignment, facts, label)
         if obstacle is Obstacle.UNLABELLED:
             self._on_unlabelled(project, assignment.number)
+        if obstacle is Obstacle.HAS_PULL:
+            homes_own = [branch for branch, home in others.items() if home == read_home(channel)]
+            pull = _find_latest_pull(facts, homes_own) or facts.closing_pull
+            return Result(obstacle=obstacle, closing_pull=pull)
         return _describe_obstacle(obstacle, facts) if obstacle else facts
 
     def _open_index(self, repository: str, number: int) -> RecordSet:
@@ -291,7 +296,7 @@ def _describe_obstacle(obstacle: Obstacle, facts: IssueFacts) -> Result:
     if obstacle is Obstacle.BLOCKED:
         blockers = tuple(facts.blockers)
         return Result(obstacle=obstacle, blockers=blockers, is_in_cycle=facts.is_in_cycle)
-    return Result(obstacle=obstacle, closing_pull=facts.closing_pull)
+    return Result(obstacle=obstacle)
 
 
 def _locate_repository(route: ForgeRoute) -> str:
@@ -300,20 +305,26 @@ def _locate_repository(route: ForgeRoute) -> str:
 
 def _describe_issue(number: int, facts: IssueFacts, own_branches: Sequence[str]) -> Entry:
     """Return a report's entry. `own_branches` are those of the asking chat's home."""
-    own = [pull for branch, pull in facts.open_pulls.items() if branch in own_branches]
+    own = _find_latest_pull(facts, own_branches)
+    latest = own or _find_latest_pull(facts, facts.open_pulls)
     return Entry(
         number=number,
         state=IssueState(facts.state),
         title=facts.title,
         digest="" if facts.is_by_writer else facts.digest,
-        open_pull=max(own or facts.open_pulls.values(), default=0),
+        open_pull=latest.number if latest else 0,
         is_other_home=bool(facts.open_pulls) and not own,
         changed_s=facts.changed_s,
-        closing_pull=facts.closing_pull,
+        closing_pull=own or facts.closing_pull,
         assignees=tuple(facts.assignees[:NAMES_MAX]),
         blockers=tuple(facts.blockers[:NAMES_MAX]),
         is_in_cycle=facts.is_in_cycle,
     )
+
+
+def _find_latest_pull(facts: IssueFacts, branches: Collection[str]) -> PullLink | None:
+    pulls = [pull for branch, pull in facts.open_pulls.items() if branch in branches]
+    return max(pulls, key=lambda pull: pull.number, default=None)
 
 
 def _list_branches(channel: Channel) -> list[str]:

@@ -93,7 +93,9 @@ async def test_a_task_opens_a_pull_request_that_is_followed_and_blocks_another(b
     taken, pull = (await backlog.ask(1, 3)).entries
     assert (taken.open_pull, taken.is_other_home) == (3, False)
     assert pull.state is IssueState.PULL_REQUEST
-    assert (await backlog.ask(1, person="bob")).entries[0].is_other_home
+    assert taken.closing_pull.url == facts.pull_url
+    (others,) = (await backlog.ask(1, person="bob")).entries
+    assert (others.is_other_home, others.closing_pull) == (True, None)
     assert await backlog.find_obstacle(1, session="again") is Obstacle.HAS_PULL
 
     retried, _ = await backlog.send(1, "show prompt", starts=False)

@@ -62,7 +62,7 @@ CREATE TABLE bridge_issues (
     own_wait_until timestamptz,  -- when that is expected to pass
     paused_at      timestamptz,  -- the last time; if set, each start goes on with work that was begun
 
-    -- Its blockers; see corral/bridge/issues/blockers.py. While it waits for them, `due_at` is the next look.
+    -- Its blockers; see corral/bridge/ledger/issue_tasks/blockers.py
     blockers    text[]  NOT NULL DEFAULT '{}',  -- the open ones: '14', 'owner/name#14', or '' if unreadable
     is_in_cycle boolean NOT NULL DEFAULT false,  -- they lead back to an issue on the way
     blocked_at  timestamptz,  -- when the forge last said so
