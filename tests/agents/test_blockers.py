@@ -53,7 +53,7 @@ async def test_each_issue_of_a_chain_starts_after_the_merge_of_the_one_before(la
             assert pulls[-1]["merge_base"] == shop.list_branches()["main"]
             if number not in KILLS:
                 break
-            assert "waits for issue 2" in await ask(night, "!issues", "Issue 3")
+            await ask(night, "!issues", "3 `Page`: waits for issue 2")
             trap = lab.home / KILLS[number]
             trap.touch()
             forge.end_pull(pulls[-1]["number"], "merged")
