@@ -38,6 +38,7 @@ from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.intake.stages.loops import LoopBreaker
 from corral.bridge.intake.timed_retries import admit_retry, read_request
 from corral.bridge.issues.blocker_watch import BlockerWatch
+from corral.bridge.issues.comments.publisher import CommentPublisher
 from corral.bridge.issues.label_owners import LabelOwners
 from corral.bridge.issues.looks import IssueLooks
 from corral.bridge.issues.pull_search import PullChecker
@@ -343,13 +344,14 @@ class Bridge:
         return loops
 
     def _build_issue_scheduler(
-        self, notices: RoomNotices, agents: HttpAgents, checker: PullChecker
+        self, notices: RoomNotices, agents: HttpAgents, *wakes: asyncio.Event
     ) -> Loop:
         settings = self.settings
 
         def wake_senders() -> None:
             notices.wake.set()
-            checker.wake.set()
+            for wake in wakes:
+                wake.set()
 
         scheduler = IssueScheduler(
             ledger=notices.ledger,
@@ -464,7 +466,11 @@ class Bridge:
             loops += self._build_catch_up(rooms, intake, joining)
         loops += self._build_scheduler(notices, addressing, admission)
         checker = PullChecker(queries, settings.agents)
-        loops.append(self._build_issue_scheduler(notices, agents, checker))
+        comments = CommentPublisher(
+            queries, settings.agents, bool(settings.operator), notices.wake.set
+        )
+        loops.append(lambda: comments.run(active))
+        loops.append(self._build_issue_scheduler(notices, agents, checker.wake, comments.wake))
         fallbacks = build_fallbacks(settings, policy, queries, notices)
         loops.append(lambda: fallbacks.run(active))
         loops.append(lambda: checker.run(active))

@@ -32,3 +32,7 @@ PUSH_RECORDED = register("forge.push.recorded", "a push's result is recorded; gi
 OPEN_INTENDED = register("forge.open.before_request", "a pull request is recorded, but not sent")
 OPEN_ANSWERED = register("forge.open.after_response", "it exists; no result is recorded")
 OPEN_RECORDED = register("forge.open.after_record", "its link is recorded; the agent was not told")
+COMMENT_WRITTEN = register("forge.comment.written", "comments are written; the bridge was not told")
+REPLY_INTENDED = register("forge.reply.before_request", "a reply is recorded, but not sent")
+REPLY_ANSWERED = register("forge.reply.after_response", "it exists; no result is recorded")
+REPLY_RECORDED = register("forge.reply.after_record", "it is recorded; the agent was not told")

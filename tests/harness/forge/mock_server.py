@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, Self
 from urllib.parse import parse_qsl, unquote
 
 from corral.core.clock import wall_ms
+from tests.harness.forge.mock_comments import serve_comments
 from tests.harness.forge.rate_limiter import RateLimiter
 
 GIT_ENV = {
@@ -213,6 +214,7 @@ class ForgeMock:
     login = LOGIN  # the token's account
     has_issues = True
     may_read_issues = True
+    may_comment = True
     is_comparing = False  # whether conflicts are still unknown
     has_etags = False
     has_real_times = False
@@ -444,6 +446,8 @@ class ForgeMock:
             changes = [one for issue in self.issues.values() for one in issue.label_changes]
             names = dict.fromkeys(change.label for change in changes)
             return self._paginate(request, [{"name": name} for name in names])
+        if response := serve_comments(self, request, call):
+            return Response(*response)
         for serve in (self._serve_pulls, self._serve_issues, self._serve_commits):
             if response := serve(request, call):
                 return response

@@ -13,6 +13,7 @@ A task is a row in `ledger.issue_tasks`, and gets a job only when its agent has 
 
 `fallback` moves waiting tasks to another agent. `terms` asks a runner for a chat's model and mode.
 `looks` asks it about issues on the forge. `drops` runs `!drop`.
+`comments` tells each issue how its task stands.
 `lists` words `!issues` and the summary, and `details` words `!issues 12`. They share `rows`.
 The job runs like any other, with the additions in `worker.issue_tasks`, `worker.issue_setbacks` and
 `worker.issue_pauses`.

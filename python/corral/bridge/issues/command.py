@@ -301,6 +301,7 @@ def _build_request(
         handed_over_s=report.forge_time_s,
         instructions=instructions,
         model=report.model,
+        has_comments=report.has_comments,
     )
 
 

@@ -134,6 +134,7 @@ async def _accept(
         title=event.title,
         by_label=True,
         model=chat.model,
+        has_comments=event.has_comments,
         handed_over_s=event.handed_over_s,
     )
     accepted = await issues.accept(connection, request)

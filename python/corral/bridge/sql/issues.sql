@@ -90,3 +90,13 @@ SELECT EXISTS (SELECT FROM bridge_issues AS i JOIN bridge_drops AS d USING (numb
                  JOIN bridge_room_notices AS n USING (notice_id)
                 WHERE i.task_id = $1 AND n.done_at IS NULL AND n.kind = 'drop'
                   AND coalesce(i.task_id = ANY (d.task_ids), i.owner = n.sender));
+
+-- name: add_to_comment
+-- Let the issue's comment speak for task $1. A deleted one is posted anew. $2 is a first comment's key.
+INSERT INTO bridge_issue_comments AS c (repository, number, task_ids, ghost, project, key)
+SELECT repository, number, ARRAY[task_id], ghost, project, $2 FROM bridge_issues WHERE task_id = $1
+ON CONFLICT (repository, number) DO UPDATE
+   SET task_ids = ARRAY(SELECT task_id FROM bridge_issues WHERE task_id = ANY (c.task_ids) OR task_id = $1),
+       ghost = CASE WHEN c.is_deleted THEN excluded.ghost ELSE c.ghost END,
+       project = CASE WHEN c.is_deleted THEN excluded.project ELSE c.project END,
+       is_deleted = false, due_at = statement_timestamp();

@@ -118,6 +118,7 @@ class Report:
     forge_time_s: Time = 0  # when the issues were read, by the forge's clock
     model: Model = DEFAULT_MODEL  # the chat's
     suggests_check: OptionalFlag = False  # the project has no check, and no reply has said so yet
+    has_comments: OptionalFlag = False  # the project has `forge_comments`
     others: tuple[OtherProject, ...] = ()
     # The chat's latest tasks whose `!project` or `!model` chose nothing. Release 0.11 does not say.
     refused_choices: tuple[Text, ...] | None = None
@@ -246,6 +247,7 @@ class LabelEvent:
     handed_over_s: Time = 0
     # A renamed label can go and return with the same `id`. This differs each time that it is seen.
     sighting: OptionalText = ""
+    has_comments: OptionalFlag = False  # the project has `forge_comments`
     title: OptionalText = ""  # the forge's text, of an issue that is handed over
 
 

@@ -62,13 +62,27 @@ def open_pull(
       cowboy pr open --title "Fix the cart" --body "The total now includes tax."
     """
     request = describe_subject()
-    if body_file is not None:
-        if body is not None:
-            raise UsageError("use either --body or --body-file")
-        body = _read_body(body_file)
-    title, body = load_secrets().redact_json([title, body])
+    title, body = load_secrets().redact_json([title, _choose_body(body, body_file)])
     request |= {"title": title, "body": body, "base": base, "draft": draft}
     click.echo(ask_proxy("open", request)["text"])
+
+
+@pr.command()
+@click.option("--body", "-b", metavar="TEXT", help="The reply, as plain text.")
+@click.option("--body-file", "-F", type=click.File("rb"), help="Read the reply from a file, or -.")
+def comment(body: str | None, body_file: IO[bytes] | None) -> None:
+    """Reply on the pull request, once.
+
+    Only a follow-up turn can, in a project with forge_comments. Every reader of the repository
+    sees the reply. A repeat posts no second one.
+
+    \b
+    Example:
+      cowboy pr comment --body "The total is rounded once, after tax."
+    """
+    request = describe_subject()
+    request["body"] = load_secrets().redact_json(_choose_body(body, body_file))
+    click.echo(ask_proxy("comment", request)["text"])
 
 
 @pr.command()
@@ -165,7 +179,11 @@ def state_result(outcome: str, line: str) -> None:
     click.echo(ask_proxy("result", request)["text"])
 
 
-def _read_body(file: IO[bytes]) -> str:
+def _choose_body(body: str | None, file: IO[bytes] | None) -> str | None:
+    if file is None:
+        return body
+    if body is not None:
+        raise UsageError("use either --body or --body-file")
     data = file.read(BODY_FILE_MAX_BYTES + 1)
     if len(data) > BODY_FILE_MAX_BYTES:
         raise UsageError(f"--body-file has more than {BODY_FILE_MAX_BYTES} bytes")

@@ -463,6 +463,8 @@ class Workplace:
         agent = self._projects.agent if self._projects else ""  # a rehearsal has none
         route = build_route(base, agent, self.channel, self.location.branch)
         route["base"] = route["base"] or read_manifest(self.directory).base
+        if self._plan.projects.get(self.location.project, {}).get("forge_comments"):
+            route["has_comments"] = True
         return route
 
     async def _brief_model(self, request: PrepareRequest) -> bool:

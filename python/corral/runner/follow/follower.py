@@ -293,7 +293,8 @@ class Follower:
         if event in record.started_events:
             if not poller.may_fix:
                 return TurnDecision(reply=texts.NOT_CONTINUED)
-            return TurnDecision(prompt=turns.build_retry_prompt(record, request))
+            prompt = turns.build_retry_prompt(record, request)
+            return turns.offer_reply(channel, event, prompt, is_allowed=poller.may_reply)
         is_fresh = poller.may_fix and await poller.refresh(record) is not None
         may_start = is_fresh and not await self._is_in_use(record, excluding=channel)
         record = self._store.records.get(record.key)  # it may have changed during these waits
@@ -303,7 +304,9 @@ class Follower:
             turns.release_event(self._store, record, event)
             return TurnDecision(reply=QUIET_REPLY)
         prompt = turns.start_turn(self._store, record, event)
-        return TurnDecision(prompt=prompt) if prompt else refusal
+        if not prompt:
+            return refusal
+        return turns.offer_reply(channel, event, prompt, is_allowed=poller.may_reply)
 
     def end_message(
         self,

@@ -78,6 +78,7 @@ class Poller:
     def __init__(self, project: str, context: PollerContext) -> None:
         self.project = project
         self.may_fix = context.plan.projects[project]["follow"] == "fix"
+        self.may_reply = bool(context.plan.projects[project].get("forge_comments"))
         self._context = context
         self._store = context.store
         self._woken = asyncio.Event()

@@ -100,6 +100,7 @@ def add_reviews(snapshot: Snapshot, facts: Facts, own_login: str) -> Snapshot:
     bots are left out. `own_login` is the token's account.
     """
     comments = sorted(facts.comments or (), key=lambda comment: comment.time)
+    comments = [comment for comment in comments if not comment.has_corrals_mark]
     reviewers = {(review.id, review.author) for review in comments if review.verdict}
     comments = [_promote_request(comment, reviewers) for comment in comments]
     standing = _list_standing_reviews(comments)

@@ -33,6 +33,11 @@ NOT_CONTINUED: Final = (
     "or Corral no longer fixes it."
 )
 NOT_RECORDED: Final = "No turn started, because Corral could not record it; ask the operator."
+REPLY_OFFER: Final = (
+    "Reviewers do not see that reply. If one has asked a question, or you leave a request undone, "
+    "tell them with `cowboy pr comment --body TEXT`, after any push. It works once in this turn, "
+    "and publishes your words as plain text to every reader of the repository."
+)
 _UNVERIFIED_REVIEWER: Final = (
     "A review is ignored, because the forge does not say whether its author may write. "
     f"To change that, {REMEDY}."

@@ -3,6 +3,7 @@
 Time passes between an event and its job, so the pull request is judged again.
 """
 
+import contextlib
 import os
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -111,6 +112,15 @@ def start_turn(store: RecordStore, record: PullRecord, event: str) -> bytes:
     store.save(record)
     crashpoint(STARTED)
     return texts.format_prompt(record, pending.conditions).encode()
+
+
+def offer_reply(channel: Channel, event: str, prompt: bytes, *, is_allowed: bool) -> TurnDecision:
+    """Decide for the prompt. If that is allowed, its turn may use `cowboy pr comment`."""
+    if is_allowed:
+        with contextlib.suppress(OSError):  # the turn is counted, so it goes on without
+            channel.write_record(records.REPLYING_TURN, event, flush=True)
+            prompt += f"\n\n{texts.REPLY_OFFER}".encode()
+    return TurnDecision(prompt=prompt)
 
 
 def release_event(store: RecordStore, record: PullRecord, event: str) -> None:

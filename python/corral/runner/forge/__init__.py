@@ -23,5 +23,6 @@ In both:
     routes     the rules for branch names, and hiding the token
     records    the files that the two share
     api        calls the forge, and returns `facts` in the same terms for each kind
+    comments   writes Corral's own comments
     statuses   makes one status of a pull request's facts
 """

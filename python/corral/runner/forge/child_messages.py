@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from corral.core import codec
+from corral.core.wire.issue_comments import Order
 from corral.runner.forge.routes import hide_token
 from corral.runner.protocol.forge_route import ForgeRoute
 
@@ -44,6 +45,16 @@ class IdentityQuery(NamedTuple):
     """Asks for the `Identity` of the token's account."""
 
     route: ForgeRoute
+    timeout_s: float
+
+
+class CommentOrders(NamedTuple):
+    """Asks for issues' comments to be written, and for each order's `Receipt`."""
+
+    route: ForgeRoute
+    orders: Sequence[Order]
+    label: str  # the project's `issue_label`
+    lock: str  # a file, the same for all of a repository's comments
     timeout_s: float
 
 

@@ -91,6 +91,7 @@ def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> 
         route["checks"] = str(pull_checks.locate_folder(checks, project))
     if follow_up := channel.find_record(records.FOLLOW_UP):
         route["follow_up"] = follow_up
+        route["reply_record"] = str(channel.locate_record(records.PULL_REPLY))
     elif channel.has_record(records.FOLLOW_UP):  # damaged, so it gets the stricter rules
         route["is_by_label"] = True
     if issue := channel.find_record(records.ISSUE):

@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Final, Literal, NamedTuple
 
 from corral.core.issue_labels import is_same_label
+from corral.runner.forge.comment_marks import read_mark
 
 ADDRESS: Final = "/corral"  # a comment that begins with it is meant for the agent
 TIME_FORMAT: Final = "%Y-%m-%dT%H:%M:%SZ"  # in UTC, so that times sort as text
@@ -171,6 +172,11 @@ class Comment(NamedTuple):
     is_lasting: bool = False  # an approval that the forge counts even after its author's objection
     updated: str = ""  # others have seen this text since then, at the latest; empty if unknown
     edit: Edit | None = None  # the last one, if the forge names its editor
+
+    @property
+    def has_corrals_mark(self) -> bool:
+        """Whether Corral may have posted it, with an agent's words. It is then no writer's text."""
+        return read_mark(self.text) is not None
 
     @property
     def addresses_corral(self) -> bool:

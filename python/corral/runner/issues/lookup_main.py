@@ -15,6 +15,7 @@ from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.api.issue_links import IssueName, read_blockers
 from corral.runner.forge.child_messages import IssueQuery, serve_request
 from corral.runner.forge.facts import Issue
+from corral.runner.forge.reading import issue_times
 from corral.runner.forge.records.hand_overs import digest_issue
 from corral.runner.forge.statuses import fact_readers
 from corral.runner.issues.cycles import BlockerGraph
@@ -84,7 +85,8 @@ class _Lookup:
         is_by_writer = bool(self._writers[issue.author]) and not issue.is_by_bot
         changed_s = 0
         if forge.route["kind"] == "gitea" and issue.updated and not is_by_writer:
-            changed_s = int(datetime.fromisoformat(issue.updated).timestamp())
+            changed = await issue_times.read_last_change(forge, issue)
+            changed_s = int(datetime.fromisoformat(changed).timestamp())
         facts = IssueFacts(
             state=IssueState.OPEN,
             title=title,

@@ -103,6 +103,8 @@ class IssueTasks:
         if self._plan.checkouts_max < 2:
             return Report(project=project, refusal=texts.ONE_CLONE)
         repository = identify_repository(route)
+        has_comments = bool(self._plan.projects[project].get("forge_comments"))
+        route = {**route, "has_comments": has_comments}
         branches = {number: self._map_branches(repository, number) for number in numbers}
         found = await self._ask(route, branches)
         entries = []
@@ -120,6 +122,7 @@ class IssueTasks:
             entries=tuple(entries),
             refusal=refusal,
             forge_time_s=max((facts.forge_time_s for facts in found), default=0),
+            has_comments=has_comments,
             suggests_check=not has_check and self._open_hint(project).claim(entries),
         )
 

@@ -38,9 +38,11 @@ class ForgeRoute(TypedDict):
     search_path: NotRequired[str]  # likewise: a PATH with git that no agent can change
     checks: NotRequired[str]  # the folder of `forge.records.pull_checks`, which may not exist
     follow_up: NotRequired[FollowUp]  # see `forge.pushing.follow_ups`
+    reply_record: NotRequired[str]  # with `follow_up`: see `forge.comments.pull_replies`
     issue: NotRequired[int]  # the number, in an issue task's conversation
     is_by_label: NotRequired[bool]  # that task has a follow-up turn's limits
     issue_record: NotRequired[str]  # with `issue`: the file of `forge.records.hand_overs`
+    has_comments: NotRequired[bool]  # the project has `forge_comments`
     secrets: list[str]  # to keep out of a pull request's text
     remotes: NotRequired[list[str]]  # the URLs by which a clone may know the repository
     upstreams: NotRequired[dict[str, Upstream]]  # by `base`; read it with `find_upstream`

@@ -5,7 +5,16 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from corral.core.wire import issue_drops, issue_looks, issue_pulls, issue_terms, issues, pulls, work
+from corral.core.wire import (
+    issue_comments,
+    issue_drops,
+    issue_looks,
+    issue_pulls,
+    issue_terms,
+    issues,
+    pulls,
+    work,
+)
 from corral.runner.acp.session import task_terms
 from corral.runner.acp.source import AcpSource
 from corral.runner.protocol.messages import PrepareRequest
@@ -54,6 +63,13 @@ def start_query(
         ]
         search = partial(find_pulls, source.plan, source.git, pull_query, channels)
         return ReportRun(search, issue_pulls.PullReport.encode, on_over)
+    comment_query = issue_comments.decode_query(request.prompt.decode(errors="replace"))
+    if comment_query and request.origin.conversations:  # a person's message has none
+        from corral.runner.forge.comments.issue_orders import write_comments
+
+        channels_folder = source.find_channel(request.session).directory.parent
+        write = partial(write_comments, source.plan, source.git, comment_query, channels_folder)
+        return ReportRun(write, issue_comments.CommentReport.encode, on_over)
     drop_query = issue_drops.decode_query(request.prompt.decode(errors="replace"))
     if drop_query and len(request.origin.conversations) == 1:
         from corral.runner.runs.drop_run import DropRun

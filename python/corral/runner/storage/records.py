@@ -130,6 +130,8 @@ SERVES_CHAT: Final = Record("serves-chat", dict[str, None])  # see `forge.record
 FORGE_REQUEST: Final = "forge-request"  # see `follow.tracker`
 FORGE_SIGHTINGS: Final = "forge-sightings"  # see `forge.records.sightings`
 FOLLOW_UP: Final = Record("follow-up", FollowUp)
+REPLYING_TURN: Final = Record("replying-turn", str, "event")  # see `forge.comments.pull_replies`
+PULL_REPLY: Final = Record("pull-reply", dict[str, bool])  # likewise: whether it is posted, by key
 ISSUE: Final = Record("issue", Issue)
 ISSUE_OUTCOME: Final = Record("issue-outcome", IssueOutcome)
 REFUSED_CHOICES: Final = Record("refused-choices", list[str], "tasks")  # see `acp.workplace`
@@ -138,6 +140,7 @@ OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
     *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, FORGE_CLAIMS, SHORT_CLONE, SERVES_CHAT),
     *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP, ISSUE, ISSUE_OUTCOME, REFUSED_CHOICES),
+    *(REPLYING_TURN, PULL_REPLY),
 )
 
 STEERING: Final = Record("steering", str, "turn")  # the last one with a correction

@@ -148,6 +148,16 @@ async def test_a_drop_that_waits_for_its_agent(chat, backlog, roll_back):
     assert count_posts(seen, "Its clone may still exist.") == 1
 
 
+@kind("bridge/issue_comments")
+async def test_a_task_whose_comment_is_not_written(chat, backlog, roll_back):
+    chat.agent.card_answer = ports.Unreachable("offline")
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, has_comments=True)
+    await chat.wait_for_row("SELECT tries > 0 FROM bridge_issue_comments")
+    assert list_started(await roll_back()) == [1]
+    assert await chat.ledger.fetchval("SELECT published IS NULL FROM bridge_issue_comments")
+
+
 @kind("bridge/pull_checks")
 async def test_a_summary_that_waits_for_the_forge(chat, backlog, roll_back):
     async def lose_task(_agent, _task_id):

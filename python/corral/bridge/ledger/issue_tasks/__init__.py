@@ -8,6 +8,7 @@ blockers         a task's wait for other issues, and other agents' work on its o
 queue_pauses     a shared fault, for which an agent's or a project's tasks wait
 pull_checks      what is known about a pull request that no result has named
 forge_facts      what the forge has last said about a task's pull request and issue
+comments         the record of an issue's comment on its forge
 states           the one state that follows from all of these
 overview         reads that state's facts, for a set of tasks
 issue_texts      the wording of those states

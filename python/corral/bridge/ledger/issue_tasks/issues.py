@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import Task, TaskKind, add_branch
+from corral.core.ids import hex_id
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
 from corral.core.wire.issues import DEFAULT_MODEL, Model
@@ -151,6 +152,7 @@ class IssueRequest:
     instructions: str = ""
     model: Model = DEFAULT_MODEL
     anyway: bool = False  # whatever blocks the issue, and whoever else does it
+    has_comments: bool = False  # its project has `forge_comments`
 
     @property
     def task_id(self) -> str:
@@ -184,6 +186,9 @@ async def accept(connection: Connection, request: IssueRequest) -> Accepted:
         if await connection.fetchval(SQL["count_waiting"], request.ghost) >= WAITING_MAX:
             return Accepted(Acceptance.FULL)
         await _insert_task(connection, request)
+        if request.has_comments:
+            key = hex_id("corral.bridge.comment-key/1", request.task_id)
+            await connection.execute(SQL["add_to_comment"], request.task_id, key)
         await connection.execute(SQL["mark_seen"], seen_key)
     task = await read_task(connection, request.task_id)
     if task and task.continues:

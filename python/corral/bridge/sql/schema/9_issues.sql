@@ -248,3 +248,22 @@ CREATE TABLE bridge_drops (
     asked         text[]  NOT NULL DEFAULT '{}',  -- digests of the work that its reply asks about
     asked_at      timestamptz
 );
+
+-- An issue's one comment on its forge. It is kept after the issue's tasks are purged.
+CREATE TABLE bridge_issue_comments (
+    repository text        NOT NULL,
+    number     integer     NOT NULL,
+    task_ids   text[]      NOT NULL,  -- those that were handed over with `forge_comments`
+    ghost      text        NOT NULL,  -- this and `project`: whose token posts it
+    project    text        NOT NULL,
+    key        text        NOT NULL,  -- in its mark; derived from the first task
+    comment_id text        NOT NULL DEFAULT '',  -- this and `author`: empty until it is known to exist
+    author     text        NOT NULL DEFAULT '',
+    version    bigint      NOT NULL DEFAULT 0,  -- of the last order
+    published  text,  -- a hash of its content; NULL while that is unknown
+    tries      integer     NOT NULL DEFAULT 0,  -- the orders since it was last written
+    due_at     timestamptz NOT NULL DEFAULT statement_timestamp(),  -- for the next order
+    is_refused boolean     NOT NULL DEFAULT false,
+    is_deleted boolean     NOT NULL DEFAULT false,
+    PRIMARY KEY (repository, number)
+);

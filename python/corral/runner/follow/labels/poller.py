@@ -164,6 +164,7 @@ class LabelPoller:
             project=project,
             repository=repository,
             number=event.number,
+            has_comments=bool(self._context.plan.projects[project].get("forge_comments")),
             owner=self._context.plan.projects[project].get("issue_owner", ""),
             handed_over_s=parse_time_ms(event.time) // 1000 if event.time else 0,
             sighting=turn if event.may_recur else "",

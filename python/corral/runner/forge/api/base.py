@@ -1,4 +1,4 @@
-"""The interface of a forge. It has no call that merges, approves, closes or comments."""
+"""The interface of a forge. It has no call that merges, approves, closes or labels."""
 
 import contextlib
 from abc import ABC, abstractmethod

@@ -18,6 +18,7 @@ from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.commands import issue_outcomes, pull_opening, pull_reports
 from corral.runner.forge.commands.command_requests import CommandRequest, parse_command_request
 from corral.runner.forge.commands.references import Reference, parse_reference
+from corral.runner.forge.comments import pull_replies
 from corral.runner.forge.reading import screening
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.records.sightings import record_sighting
@@ -61,6 +62,11 @@ def _check_route(route: ForgeRoute) -> None:
 async def _open(forge: Forge, command: CommandRequest) -> dict[str, Any]:
     """Serve `cowboy pr open`."""
     return {"text": await pull_opening.open_pull(forge, command)}
+
+
+async def _comment(forge: Forge, command: CommandRequest) -> dict[str, Any]:
+    """Serve `cowboy pr comment`."""
+    return {"text": await pull_replies.post_reply(forge, command.body or "")}
 
 
 async def _show_pull(forge: Forge, command: CommandRequest) -> dict[str, Any]:
@@ -161,6 +167,7 @@ async def _read_numbered(forge: Forge, number: int) -> Facts:
 
 _COMMANDS: Final = {
     "/pr/open": _open,
+    "/pr/comment": _comment,
     "/pr/show": _show_pull,
     "/pr/checks": _read_checks,
     "/pr/issue": _show_issue,

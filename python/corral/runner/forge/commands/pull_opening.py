@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import fcntl
-import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
@@ -28,15 +26,14 @@ from corral.runner.forge.records.journal import (
     record_intent,
     record_result,
 )
+from corral.runner.forge.records.locks import hold_lock
 from corral.runner.forge.routes import is_branch_name
 from corral.runner.forge.statuses import fact_readers
 from corral.runner.forge.statuses.status import Facts, make_status
-from corral.runner.storage.directories import make_private
 
 TITLE_MAX_CHARS: Final = 240
 BODY_MAX_CHARS: Final = 60_000
 LOCK_TIMEOUT_S: Final = 90.0
-LOCK_POLL_S: Final = 0.1
 LATE_CREATION_S: Final = 5.0
 _RETITLED: Final = (
     "That replaced its title. If this is an unrelated task, it belongs on a new branch from the "
@@ -239,14 +236,7 @@ async def _lock_branch(lock: Path) -> AsyncIterator[None]:
     A forge's own check for duplicates need not be atomic.
     """
     try:
-        await asyncio.to_thread(make_private, lock.parent)
-        with os.fdopen(os.open(lock, os.O_WRONLY | os.O_CREAT, 0o600), "ab") as file:
-            async with asyncio.timeout(LOCK_TIMEOUT_S):
-                while True:
-                    with contextlib.suppress(BlockingIOError):
-                        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                        break
-                    await asyncio.sleep(LOCK_POLL_S)
+        async with hold_lock(lock, LOCK_TIMEOUT_S):
             yield
     except TimeoutError:
         raise UnavailableError("another `cowboy pr open` still runs", hint="try later") from None

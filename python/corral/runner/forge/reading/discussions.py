@@ -120,6 +120,8 @@ class Discussion:
         kind = f"A review ({comment.verdict})" if comment.verdict else "A comment"
         author = "a bot" if comment.is_bot else "somebody"
         heading = f"{kind} by {author} {_RIGHTS[self._writers.get(comment.author)]}"
+        if comment.has_corrals_mark:
+            heading = f"{kind} that is marked as Corral's, and may quote an agent"
         if comment.is_resolved:
             heading += "; resolved"
         if comment.is_outdated:

@@ -8,7 +8,7 @@
 
 A writer's text stops being one if somebody else has edited it last, after any hand-over. A bot is
 no writer. What the forge does not say counts against a text, with one exception: an edit without a
-named editor is taken for the author's.
+named editor is taken for the author's. No task or turn reads Corral's own comments.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.facts import Comment, Edit, Issue, Pull, Upload
+from corral.runner.forge.reading import issue_times
 from corral.runner.forge.records.hand_overs import HandOver, read_hand_over
 from corral.runner.forge.routes import ForgeRoute, find_stem, is_followed_up, is_unattended
 from corral.runner.forge.statuses import fact_readers
@@ -59,6 +60,7 @@ async def select_texts(
         description_reason = f"the forge did not say who has written them: {error.message}"
     if isinstance(subject, Pull) and not is_unattended(route):
         comments = await screen.prepare_reviews(subject, comments)
+    comments = [comment for comment in comments if not comment.has_corrals_mark]
     shown = []
     hidden_count = 0
     for comment in comments:
@@ -128,7 +130,10 @@ class _Screen:
             # The digest is younger than the hand-over if the agent was offline.
             is_dated = bool(self._hand_over.time)
             return not (is_dated and await self._has_late_edit(edits))
-        edits.append(Edit(history.created or subject.updated))
+        changed = history.created or subject.updated
+        if isinstance(subject, Issue) and not history.created:
+            changed = await issue_times.read_last_change(self._forge, subject)
+        edits.append(Edit(changed))
         # In an outage, a writer must not be called a stranger.
         await fact_readers.read_writers(self._forge, [subject.author], is_strict=True)
         return await self.admits(subject.author, edits, is_by_bot=is_by_bot)
