@@ -1,7 +1,7 @@
-"""The type of a project's setting `branch_prefix`."""
+"""The types of a project's settings for its branches and their pull requests."""
 
 import re
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 from pydantic import AfterValidator, Field
 
@@ -36,5 +36,16 @@ BranchPrefix = Annotated[
         "--project-branch-prefix",
         "begin the names of its branches with this, such as shop=feature/; default: corral/",
         metavar="NAME=PREFIX",
+    ),
+]
+Follow = Annotated[
+    Literal["notify", "fix", "off"],
+    Field(
+        description="With a token: what a failed check, a conflict or a review of its pull "
+        "requests causes. With `fix`, everybody who may write the repository can start turns.",
+    ),
+    Flag(
+        "--follow",
+        "what its pull requests' failures, conflicts and reviews cause; default: notify",
     ),
 ]

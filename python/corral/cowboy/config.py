@@ -16,7 +16,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validat
 from corral.core.flag import Flag
 from corral.core.system import sockets
 from corral.core.wire import attachments
-from corral.cowboy.branch_settings import BranchPrefix
+from corral.cowboy.branch_settings import BranchPrefix, Follow
 from corral.cowboy.cost_settings import ModelPrice, TaskCostMax
 from corral.cowboy.label_settings import IssueLabel, IssueOwner
 from corral.cowboy.strictjson import KeyPathError, Problem, RefusedError, parse, read_text
@@ -307,17 +307,7 @@ class Project(_Model):
             metavar="NAME=URL",
         ),
     ] = Field(default="", description="That server's web address, if the remote does not tell.")
-    follow: Annotated[
-        Literal["notify", "fix", "off"],
-        Flag(
-            "--follow",
-            "what its pull requests' failures, conflicts and reviews cause; default: notify",
-        ),
-    ] = Field(
-        default="notify",
-        description="With a token: what a failed check, a conflict or a review of its pull "
-        "requests causes. With `fix`, everybody who may write the repository can start turns.",
-    )
+    follow: Follow = "notify"
     issue_label: IssueLabel = ""
     issue_owner: IssueOwner = ""
     forge_comments: Annotated[

@@ -103,11 +103,11 @@ async def test_the_prompt_names_the_guides_that_the_base_has_now(backlog, forge)
     assert "template" not in prompt
     backlog.shop.run(
         f"git clone -q {forge.bare} other; cd other; mkdir -p docs .github {gitlab[:-7]}; "
-        f"echo SECRET RULE | tee docs/contributing.md {github} {gitlab}; "
+        f"echo SECRET RULE | tee docs/contributing.rst {github} {gitlab}; "
         f"git add .; {COMMIT} Rules; git push -q"
     )
     prompt, _ = await backlog.send(2, "show prompt")
-    assert "contributing guide: `docs/contributing.md`." in prompt
+    assert "contributing guide: `docs/contributing.rst`." in prompt
     assert f"fits: `{gitlab if forge.kind == 'gitlab' else github}`." in prompt
     assert "SECRET RULE" not in prompt
 
