@@ -343,15 +343,19 @@ class Bridge:
             loops.append(lambda: left.run(active))
         return loops
 
-    def _build_issue_scheduler(
-        self, notices: RoomNotices, agents: HttpAgents, *wakes: asyncio.Event
-    ) -> Loop:
+    def _build_issue_loops(
+        self, notices: RoomNotices, agents: HttpAgents, queries: Queries
+    ) -> list[Loop]:
         settings = self.settings
+        checker = PullChecker(queries, settings.agents)
+        watch = BlockerWatch(IssueLooks(queries), settings.agents, notices.wake.set)
+        has_operator = bool(settings.operator)
+        comments = CommentPublisher(queries, settings.agents, has_operator, notices.wake.set)
 
         def wake_senders() -> None:
             notices.wake.set()
-            for wake in wakes:
-                wake.set()
+            checker.wake.set()
+            comments.wake.set()
 
         scheduler = IssueScheduler(
             ledger=notices.ledger,
@@ -362,7 +366,13 @@ class Bridge:
             order_per_conversation=settings.order == "conversation",
             noticed=wake_senders,
         )
-        return lambda: scheduler.run(self.replica.active)
+        active = self.replica.active
+        return [
+            lambda: scheduler.run(active),
+            lambda: checker.run(active),
+            lambda: watch.run(active),
+            lambda: comments.run(active),
+        ]
 
     def _build_watchers(self, notices: RoomNotices, intake: server.Intake) -> list[Loop]:
         """Alerts are kept by the process that accepts transactions."""
@@ -465,17 +475,9 @@ class Bridge:
         else:
             loops += self._build_catch_up(rooms, intake, joining)
         loops += self._build_scheduler(notices, addressing, admission)
-        checker = PullChecker(queries, settings.agents)
-        comments = CommentPublisher(
-            queries, settings.agents, bool(settings.operator), notices.wake.set
-        )
-        loops.append(lambda: comments.run(active))
-        loops.append(self._build_issue_scheduler(notices, agents, checker.wake, comments.wake))
+        loops += self._build_issue_loops(notices, agents, queries)
         fallbacks = build_fallbacks(settings, policy, queries, notices)
         loops.append(lambda: fallbacks.run(active))
-        loops.append(lambda: checker.run(active))
-        watch = BlockerWatch(IssueLooks(queries), settings.agents, notices.wake.set)
-        loops.append(lambda: watch.run(active))
         loops += self._build_watchers(notices, intake)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))

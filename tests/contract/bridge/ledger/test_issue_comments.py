@@ -28,7 +28,8 @@ class Forge:
         self.orders = []
         self.shown = {}
         self.receipt = WRITTEN
-        self.is_enabled = True
+        self.disabled = ()  # projects
+        self.writers = set()
         self._send = chat.agent.send
         chat.agent.send = self._receive
 
@@ -40,9 +41,10 @@ class Forge:
         assert sent.chat.conversations
         self.orders += query.orders
         report = CommentReport(is_enabled=False)
-        if self.is_enabled:
+        if query.project not in self.disabled:
             report = CommentReport(is_enabled=True, receipts=(self.receipt,) * len(query.orders))
         if WRITTEN in report.receipts:
+            self.writers.add(query.project)
             self.shown |= {order.number: order.content for order in query.orders}
         return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report.encode()))
 
@@ -133,7 +135,7 @@ async def test_a_refusal_and_a_deletion_are_each_told_once(chat, backlog, forge,
 
 
 async def test_a_project_that_has_turned_it_off_is_not_asked_again(chat, backlog, forge):
-    forge.is_enabled = False
+    forge.disabled = ("app",)
     await chat.start(**SETTINGS)
     await backlog.accept(1, has_comments=True)
     await backlog.settle()
@@ -142,3 +144,20 @@ async def test_a_project_that_has_turned_it_off_is_not_asked_again(chat, backlog
     count = len(forge.orders)
     await backlog.wait_for_passes(10)
     assert len(forge.orders) == count
+
+
+@pytest.mark.parametrize(("off", "line"), [((), "Which tax?"), (("spare",), "")])
+async def test_a_moved_task_keeps_its_comment_and_its_own_setting(chat, backlog, forge, off, line):
+    backlog.scripts[1] = "reply Asked."
+    await chat.start(**SETTINGS)
+    await backlog.accept(1, has_comments=True)
+    await forge.see(1, "without a pull request")
+    await backlog.settle()
+    forge.disabled = off
+    await chat.ledger.execute(
+        """UPDATE bridge_issues SET outcome = 'asks', outcome_line = 'Which tax?',
+                                    moved_from = 'scout', project = 'spare'"""
+    )
+    await chat.start(**SETTINGS)
+    assert (await forge.see(1, "has a question")).line == line
+    assert forge.writers == {"app"}
