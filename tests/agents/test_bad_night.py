@@ -123,10 +123,11 @@ async def test_a_backlog_outlasts_a_bad_night(lab, shop, gitea, alice):
         overview = await ask(night, "!issues", "8 issues")
         assert f"- 1, 2, 3, 4, 5, 6, 7, 8: waits, because {LIMIT}" in overview
 
+        since = len(night.list_posts())  # a pause that needs a person may have had a summary
         limit.unlink()
         await query(shop, DUE)
         for count in ISSUES:  # no wait has to outlast the whole queue
             await until_true(lambda count=count: len(shop.list_pulls()) >= count, WAIT_S, "a pull")
-        await read_post(night, "Summary for `shop`: 8 issues")
+        await read_post(night, "Summary for `shop`: 8 issues", since)
 
     check_outcome(shop, night)

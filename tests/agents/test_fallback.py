@@ -115,7 +115,7 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
             kill_everything(up.pid)
             up = stack.enter_context(shop.shell.up(f"--dir={shop.base}"))
         summary = "Summary for `shop`: 2 issues"
-        await alice.until(lambda: summary in str(list_codys_posts()), summary, 2 * WAIT_S)
+        await alice.until(lambda: summary in str(night.list_posts()), summary, 2 * WAIT_S)
 
         limit.unlink()
         await alice.say(night.room, f"!issue {LATER}")

@@ -25,6 +25,8 @@ KILLS = [
     crashpoints.REPLY_SENT,
     crashpoints.ISSUE_END_WRITTEN,
     crashpoints.ISSUE_ENDED,
+    crashpoints.SUMMARY_WRITTEN,
+    crashpoints.SUMMARY_COMMITTED,
     crashpoints.ROOM_NOTICE_SENT,
 ]
 

@@ -59,8 +59,10 @@ ISSUE_MOVED = register("issues.move.committed", "a task has moved; its notice is
 ISSUE_SETBACK = register("issues.setback.committed", "a start did no work; its job has no result")
 ISSUE_LOOK_WRITTEN = register("issues.look.written", "a look at blockers is not committed yet")
 ISSUE_LOOKED = register("issues.look.committed", "a look at blockers has released or kept tasks")
-ISSUE_END_WRITTEN = register("issues.end.written", "a task's end and summary are not committed yet")
-ISSUE_ENDED = register("issues.end.committed", "a task has ended; its summary is not sent")
+ISSUE_END_WRITTEN = register("issues.end.written", "a task's end is not committed yet")
+ISSUE_ENDED = register("issues.end.committed", "a task has ended; it has no summary yet")
+SUMMARY_WRITTEN = register("issues.summary.written", "a backlog's summary is not committed yet")
+SUMMARY_COMMITTED = register("issues.summary.committed", "a backlog's summary is not sent yet")
 ISSUE_COMMAND_WRITTEN = register(
     "issues.command.written", "a command's tasks are not committed yet"
 )
@@ -74,6 +76,7 @@ DROP_DELETED = register("issues.drop.deleted", "a conversation's clones are dele
 DROP_FINISHED = register("issues.drop.finished", "a drop's reply is committed, but not sent")
 COST_REPORTED = register("budgets.cost.reported", "a cost outside a turn is written; not committed")
 BUDGET_STOP = register("budgets.stop.queued", "a turn's stop is written; others' are not")
+PROGRESS_REMOVED = register("issues.progress.removed", "a progress message is gone; not recorded")
 PARTIAL_SENT = register("bridge.partial.sent", "the placeholder shows partial output")
 SCHEDULE_DUE = register("schedules.run.due", "an instant is due; nothing is written")
 SCHEDULE_WRITTEN = register("schedules.run.written", "a run or skip is written, but not committed")

@@ -1,6 +1,7 @@
 """Build the sender of room notices, and the parts that feed it, from the bridge's settings."""
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 
 from corral.bridge.a2a.queries import Queries
@@ -8,9 +9,15 @@ from corral.bridge.intake.notices.background.notices import WorkNotices
 from corral.bridge.intake.notices.command_replies import AgentProfile
 from corral.bridge.intake.notices.pull_overview import PullOverview
 from corral.bridge.intake.notices.room_notices import RoomNotices
+from corral.bridge.issues.blocker_watch import BlockerWatch
 from corral.bridge.issues.command import IssueCommand
+from corral.bridge.issues.comments.publisher import CommentPublisher
 from corral.bridge.issues.drops.command import DropCommand
 from corral.bridge.issues.fallback import Fallbacks
+from corral.bridge.issues.looks import IssueLooks
+from corral.bridge.issues.pull_search import PullChecker
+from corral.bridge.issues.scheduler import IssueScheduler
+from corral.bridge.issues.summaries import Summaries
 from corral.bridge.issues.terms import TermsReader
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.addresses import resolve_room
@@ -52,7 +59,39 @@ def build_notices(
     return notices
 
 
-def build_fallbacks(
+def build_issue_loops(
+    settings: BridgeSettings, policy: Policy, queries: Queries, notices: RoomNotices
+) -> list[Callable[[asyncio.Event], Coroutine[None, None, None]]]:
+    """Return the loops that advance issue tasks. Each works while its event is set."""
+    checker = PullChecker(queries, settings.agents)
+    comments = CommentPublisher(queries, settings.agents, bool(settings.operator), notices.wake.set)
+
+    def wake_senders() -> None:
+        notices.wake.set()
+        checker.wake.set()
+
+    summaries = Summaries(queries, settings.agents, settings.budgets.time_zone, wake_senders)
+
+    def wake_all() -> None:
+        wake_senders()
+        summaries.wake.set()
+        comments.wake.set()
+
+    scheduler = IssueScheduler(
+        ledger=queries.ledger,
+        agents=queries.agents,
+        ghosts=settings.agents,
+        limits=settings.limits,
+        concurrency=settings.concurrency,
+        order_per_conversation=settings.order == "conversation",
+        noticed=wake_all,
+    )
+    fallbacks = _build_fallbacks(settings, policy, queries, notices)
+    blockers = BlockerWatch(IssueLooks(queries), settings.agents, notices.wake.set)
+    return [scheduler.run, checker.run, summaries.run, fallbacks.run, blockers.run, comments.run]
+
+
+def _build_fallbacks(
     settings: BridgeSettings, policy: Policy, queries: Queries, notices: RoomNotices
 ) -> Fallbacks:
     return Fallbacks(

@@ -37,12 +37,7 @@ from corral.bridge.intake.parsing.mentions import Ghosts
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.intake.stages.loops import LoopBreaker
 from corral.bridge.intake.timed_retries import admit_retry, read_request
-from corral.bridge.issues.blocker_watch import BlockerWatch
-from corral.bridge.issues.comments.publisher import CommentPublisher
 from corral.bridge.issues.label_owners import LabelOwners
-from corral.bridge.issues.looks import IssueLooks
-from corral.bridge.issues.pull_search import PullChecker
-from corral.bridge.issues.scheduler import IssueScheduler
 from corral.bridge.issues.terms import TermsReader
 from corral.bridge.ledger import restores
 from corral.bridge.ledger.database import (
@@ -67,7 +62,7 @@ from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
-from corral.bridge.notice_setup import build_fallbacks, build_notices, make_power_check
+from corral.bridge.notice_setup import build_issue_loops, build_notices, make_power_check
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Unreachable
 from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.declared import DeclaredSchedules
@@ -343,37 +338,6 @@ class Bridge:
             loops.append(lambda: left.run(active))
         return loops
 
-    def _build_issue_loops(
-        self, notices: RoomNotices, agents: HttpAgents, queries: Queries
-    ) -> list[Loop]:
-        settings = self.settings
-        checker = PullChecker(queries, settings.agents)
-        watch = BlockerWatch(IssueLooks(queries), settings.agents, notices.wake.set)
-        has_operator = bool(settings.operator)
-        comments = CommentPublisher(queries, settings.agents, has_operator, notices.wake.set)
-
-        def wake_senders() -> None:
-            notices.wake.set()
-            checker.wake.set()
-            comments.wake.set()
-
-        scheduler = IssueScheduler(
-            ledger=notices.ledger,
-            agents=agents,
-            ghosts=settings.agents,
-            limits=settings.limits,
-            concurrency=settings.concurrency,
-            order_per_conversation=settings.order == "conversation",
-            noticed=wake_senders,
-        )
-        active = self.replica.active
-        return [
-            lambda: scheduler.run(active),
-            lambda: checker.run(active),
-            lambda: watch.run(active),
-            lambda: comments.run(active),
-        ]
-
     def _build_watchers(self, notices: RoomNotices, intake: server.Intake) -> list[Loop]:
         """Alerts are kept by the process that accepts transactions."""
         settings = self.settings
@@ -475,9 +439,8 @@ class Bridge:
         else:
             loops += self._build_catch_up(rooms, intake, joining)
         loops += self._build_scheduler(notices, addressing, admission)
-        loops += self._build_issue_loops(notices, agents, queries)
-        fallbacks = build_fallbacks(settings, policy, queries, notices)
-        loops.append(lambda: fallbacks.run(active))
+        issue_loops = build_issue_loops(settings, policy, queries, notices)
+        loops += [functools.partial(run, active) for run in issue_loops]
         loops += self._build_watchers(notices, intake)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))

@@ -3,15 +3,15 @@
 Each notice is committed with the change that it reports, and its id is derived from that.
 """
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RETRYABLE, Reason
-from corral.bridge.issues import lists, pauses
+from corral.bridge.issues import pauses
 from corral.bridge.issues.blocker_watch import announce_wait
 from corral.bridge.issues.chat_notices import add_notice, group_by_chat
-from corral.bridge.ledger.issue_tasks import issue_texts, issues, overview, pause_texts, pull_checks
+from corral.bridge.ledger.issue_tasks import issue_texts, issues, pause_texts, pull_checks
 from corral.bridge.ledger.issue_tasks.issue_runs import (
     BUDGET,
     OBSTACLE_PREFIX,
@@ -42,7 +42,6 @@ async def settle_tasks(connection: Connection, ghost: str, time_zone: str = "UTC
     await pauses.lift_ended(connection, ghost)
     await pauses.announce(connection, ghost, time_zone)
     await pull_checks.mark_due(connection, ghost)
-    await _summarise(connection, ghost)
 
 
 async def _settle_task(connection: Connection, row: Any) -> None:
@@ -95,17 +94,3 @@ async def wait_for_budget(connection: Connection, task: IssueTask, note: str = "
     await connection.execute(SQL["hold_back"], task.task_id, BUDGET_RETRY)
     first = await connection.fetchval(SQL["first_of_backlog"], task.ghost, task.room_id, task.owner)
     await add_notice(connection, [task], f"{BUDGET} {first}", issue_texts.format_budget_wait(note))
-
-
-async def _summarise(connection: Connection, ghost: str) -> None:
-    rows = {row["task_id"]: row for row in await connection.fetch(SQL["summarise"], ghost)}
-    for tasks in group_by_chat(list(map(IssueTask.of, rows.values()))):
-        if all(task.reason in (Ending.STOPPED, Ending.DROPPED, Ending.WITHDRAWN) for task in tasks):
-            continue  # a person has ended them all
-        own_rows = [rows[task.task_id] for task in tasks]
-        # A task that is retried is summarised again.
-        subject = f"summary {tasks[0].task_id} {own_rows[0]['ended_at']}"
-        now = datetime.now(UTC)
-        listed = overview.group_issues(await overview.read_facts(connection, tasks), now)
-        text = lists.format_summary(listed, now)
-        await add_notice(connection, tasks, subject, text, rings=True)

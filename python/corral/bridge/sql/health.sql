@@ -18,9 +18,6 @@ SELECT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL)
     OR (SELECT min(due_at) FROM bridge_issues WHERE NOT summarised AND state = 'running') IS NOT NULL
     OR coalesce((SELECT min(due_at) FROM bridge_issues WHERE NOT summarised AND state = 'waiting')
                 < statement_timestamp() + interval '2 seconds', false)
-    OR EXISTS (SELECT FROM bridge_issues AS i  -- whose summary is due
-                WHERE NOT summarised AND state = 'ended'
-                  AND NOT EXISTS (SELECT FROM bridge_issues AS other
-                                   WHERE (other.room_id, other.ghost, other.owner) = (i.room_id, i.ghost, i.owner)
-                                     AND other.state <> 'ended'))
+    OR (SELECT min(due_at) FROM bridge_issues  -- whose summary may become due
+         WHERE NOT summarised AND (state = 'ended' OR summaries = 0)) IS NOT NULL
     OR EXISTS (SELECT FROM bridge_workers OFFSET 1);

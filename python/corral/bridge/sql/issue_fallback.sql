@@ -42,6 +42,7 @@ SELECT statement_timestamp();
 -- Give task $1 to agent $2, which starts it afresh once the notice $3 is posted.
 UPDATE bridge_issues
    SET moved_from = ghost, ghost = $2, move_notice = $3,
+       first_room_id = nullif(room_id, $4), first_thread_root = CASE WHEN room_id <> $4 THEN thread_root END,
        room_id = $4, thread_root = $5, plain = $6, context_key = $7, context_id = $8,
        project = $9, model = $10, model_name = $11, mode_limit = $12, label = $13,
        job_id = NULL, obstacle = NULL, wait_cause = NULL, due_at = statement_timestamp(),

@@ -7,12 +7,11 @@ SELECT ghost, bool_or(has_running) AS has_running, bool_or(has_due) AS has_due,
   FROM (SELECT ghost, bool_or(state = 'running') AS has_running,
                bool_or(state = 'waiting' AND due_at <= statement_timestamp()
                        AND NOT bridge_is_blocked(i) AND NOT bridge_is_held_by_pause(i)) AS has_due,
-               bool_and(state = 'ended' AND NOT bridge_has_tasks_behind(moved_from, owner))
-               OR bool_or(CASE state WHEN 'running' THEN NOT bridge_has_open_job(task_id)
-                                     WHEN 'waiting' THEN greatest(paused_at, blocked_at, accepted_at) < statement_timestamp() - $1::interval
-                                          OR wait_cause IS NULL AND bridge_pause_cause(i) IS NOT NULL
-                                     ELSE false END) AS needs_settling
-          FROM bridge_issues AS i WHERE NOT summarised GROUP BY ghost, room_id, owner
+               bool_or(CASE state WHEN 'running' THEN NOT bridge_has_open_job(task_id)
+                                  WHEN 'waiting' THEN greatest(paused_at, blocked_at, accepted_at) < statement_timestamp() - $1::interval
+                                       OR wait_cause IS NULL AND bridge_pause_cause(i) IS NOT NULL
+                                  ELSE false END) AS needs_settling
+          FROM bridge_issues AS i WHERE NOT summarised GROUP BY ghost
         UNION ALL
         SELECT ghost, false, false, bridge_has_pause_ended(p) FROM bridge_queue_pauses AS p) AS backlogs
  GROUP BY ghost;
@@ -164,21 +163,6 @@ UPDATE bridge_issues SET model_name = $2 WHERE task_id = $1 AND model_name <> $2
 SELECT task_id FROM bridge_issues
  WHERE ghost = $1 AND state = 'waiting' AND NOT summarised
    AND greatest(paused_at, blocked_at, accepted_at) < statement_timestamp() - $2::interval;
-
--- name: summarise
--- Mark and return the tasks of agent $1 whose owner has no open one left in their room, and
--- none whose pull request is being looked for.
-WITH marked AS (
-    UPDATE bridge_issues SET summarised = true
-     WHERE ghost = $1 AND NOT summarised AND (room_id, owner) IN (
-               SELECT room_id, owner FROM bridge_issues WHERE ghost = $1 AND NOT summarised
-                GROUP BY room_id, owner HAVING bool_and(state = 'ended' AND pull_check IS DISTINCT FROM 'due'
-                                                        AND NOT bridge_has_tasks_behind(moved_from, owner)))
-    RETURNING *
-)
-SELECT i.*, coalesce(t.cost, 0) AS cost, t.has_unpriced IS TRUE AS has_unpriced, t.is_guess
-  FROM marked AS i, bridge_issue_cost(i.ghost, i.task_id, i.job_id) AS t
- ORDER BY i.seq;
 
 -- name: add_notice
 -- It has the kind of a schedule's notices. Release 0.11 would post another kind, but never purge it.

@@ -80,6 +80,9 @@ SELECT * FROM bridge_issues WHERE room_id = $1 AND owner = $2 AND state <> 'ende
 
 -- name: move
 -- Ghost $2 has followed the upgrade of room $1 to room $3.
+WITH moved AS (
+    UPDATE bridge_issues SET first_room_id = $3, first_thread_root = NULL WHERE first_room_id = $1 AND moved_from = $2
+)
 UPDATE bridge_issues
    SET room_id = $3, thread_root = NULL, context_key = $3 || E'\n' || split_part(context_key, E'\n', 2)
  WHERE room_id = $1 AND ghost = $2;

@@ -20,6 +20,7 @@ from corral.bridge.ledger.queue import unprompted
 from corral.bridge.ledger.queue.jobs import Change
 from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
 from corral.bridge.worker import issue_outcomes, issue_setbacks
+from corral.bridge.worker.job import ringing
 from corral.bridge.worker.job.context import JobRun
 from corral.core import codec
 from corral.core.crashpoints import crashpoint
@@ -40,6 +41,7 @@ async def clear_for_sending(run: JobRun, card: ports.Card) -> bool:
             await run.commit_result(Reason.TASK_REJECTED, text=issue_texts.NOT_RETRIED)
             return False
     await _wait_for_process(run, card.issue_processes)
+    await ringing.record_answer(run)
     return True
 
 
@@ -88,6 +90,7 @@ async def record_result(run: JobRun, view: ports.TaskView, together: Sequence[Ch
     A setback is stored before the job ends. After a kill in between, the next worker repeats both.
     """
     await record_progress(run, view)
+    await ringing.record_question(run, view)
     if run.job.origin not in ISSUE_ORIGINS or view.state not in ports.TASK_ENDED:
         return False  # a person's reply gets the runner's own sentence
     result = view.facts.issue_result

@@ -23,10 +23,10 @@ from corral.bridge.matrix.messages import (
     describe_file_limit,
 )
 from corral.bridge.matrix.render_budget import run_renderer
-from corral.bridge.origins import FORGE_ORIGINS, ISSUE_ORIGINS
+from corral.bridge.origins import FORGE_ORIGINS
 from corral.bridge.ports import Artifact, Content, Place, Reader
 from corral.bridge.worker.following import controls, progress
-from corral.bridge.worker.job import cancellations
+from corral.bridge.worker.job import cancellations, ringing
 from corral.bridge.worker.job.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.late_tasks import follow_ups, own_turns
 from corral.bridge.worker.posts import earlier_posts, endings
@@ -111,9 +111,11 @@ async def _post_result(run: JobRun) -> None:
     # A device that cannot read the placeholder hides its edits too.
     is_readable = reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE}
     edit = run.job.placeholder and is_readable and not await endings.follows_questions(run)
-    parts = await run_renderer(run.job.result or "", lambda: _render_result(run, edit=edit))
+    rings = await ringing.may_ring(run)
+    render = partial(_render_result, run, edit=edit, rings=rings)
+    parts = await run_renderer(run.job.result or "", render)
     # An edit notifies only through its mention.
-    if not (edit or _needs_nobody(run.job)) and await _is_direct_chat(run):
+    if rings and not edit and await _is_direct_chat(run):
         parts = [add_notification(part, "", plain=False) for part in parts]
     first, *rest = parts
     first = _mark_continued(first, following=len(rest) + len(artifacts))
@@ -152,13 +154,6 @@ async def _post_further_parts(
         await run.lease.record_part_event(event_id, slot)
         crashpoint(crashpoints.PART)
     return refusal
-
-
-def _needs_nobody(job: Job) -> bool:
-    """Whether the result notifies nobody: a wait, or news that asks for no action."""
-    if job.issue and job.origin in (*ISSUE_ORIGINS, Origin.LATE):  # the summary notifies
-        return True
-    return job.continue_at is not None or (job.is_pull_notice and not job.rings)
 
 
 async def _is_direct_chat(run: JobRun) -> bool:
@@ -265,12 +260,12 @@ def _compose_retry_offer(job: Job, reason: Reason) -> str:
     return offer
 
 
-def _address_result(run: JobRun, reason: Reason) -> Place:
+def _address_result(run: JobRun, reason: Reason, *, rings: bool) -> Place:
     """Notify the asker if they may have looked away. A retry may have been asked for days ago."""
     job = run.job
     where = reply_place(run)
     is_away = job.placeholder or job.took_s >= NOTIFY_AFTER_S or not job.has_event or job.retry_of
-    is_wanted = (is_away or job.queued_behind) and not _needs_nobody(job)
+    is_wanted = rings and (is_away or job.queued_behind)
     notify = job.sender if is_wanted and job.sender else None
     note = where.note
     is_canceled = job.canceled_by and reason in {Reason.CANCELED, Reason.TASK_CANCELED}
@@ -286,14 +281,14 @@ def _address_result(run: JobRun, reason: Reason) -> Place:
     return dataclasses.replace(where, notify=notify, note=note)
 
 
-def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
+def _render_result(run: JobRun, *, edit: bool, rings: bool) -> Sequence[Content]:
     """Render the result's text, or else its reason's notice, as messages or as an edit."""
     job = run.job
     contents = run.contents
     txn_id = _first_txn_id(run)
     edited = job.primary_event_id if edit else None
     _, reason = intended_outcome(job)
-    where = _address_result(run, reason)
+    where = _address_result(run, reason, rings=rings)
     text = _compose_text(job, reason, where.note)
     if text is not None:
         failed = reason is Reason.TASK_FAILED

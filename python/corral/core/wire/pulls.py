@@ -121,6 +121,7 @@ class PullFacts:
     place: Place | None = None  # None if it is the only one on its base
     is_turn_due: bool = False  # a follow-up turn is about to be sent
     is_in_use: bool = False  # a request works on it, or waits for a retry to do so
+    is_settled: bool = False  # no check, comparison, notice or turn is still to come
 
 
 @dataclass(frozen=True, slots=True)

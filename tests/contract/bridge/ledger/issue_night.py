@@ -405,6 +405,6 @@ def _check_task(night, task, jobs, posts):
     if not least <= len(results) <= 1 + night.retries[task_id]:
         yield f"results: {len(results)} for {name}"
     for run in runs:
-        count = _count_posts(posts, run.token)
+        count = _count_posts([one for one in posts if "Summary for" not in one["body"]], run.token)
         if run.script not in ("closed", "fail") and not least <= count <= 1:
             yield f"results: {count} posts of one run of {name}"

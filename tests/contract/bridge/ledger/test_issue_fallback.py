@@ -204,6 +204,21 @@ async def test_a_limit_in_the_middle_of_a_task_moves_those_behind_it(chat, backl
     assert str(agents.list_posts(ROOM)).count("go to cody") == 1
 
 
+async def test_moved_tasks_are_in_the_one_summary_of_their_backlog(chat, backlog, agents):
+    chat.server.create_room(WITH_CODY, ALICE, CODY)
+    await agents.pause(1, 2, room_id=ROOM)
+    await chat.ledger.execute("UPDATE bridge_issues SET continues = number = 2")  # it stays
+    await agents.start()
+    await chat.wait_for(lambda: "Opened it." in str(agents.list_posts(WITH_CODY)), "the result")
+    await chat.ledger.execute("DELETE FROM bridge_queue_pauses")
+    await chat.ledger.execute(DUE)
+    await backlog.settle()
+    assert agents.starts == [("cody", 1), ("scout", 2)]
+    (summary,) = backlog.list_posts("Summary for", ROOM)
+    assert "2 issues" in summary["body"]
+    assert "Summary for" not in str(agents.list_posts(WITH_CODY))
+
+
 async def test_the_fallback_says_that_a_moved_task_has_lost_its_label(chat, backlog, agents):
     chat.server.create_room(WITH_CODY, ALICE, CODY)
     await agents.pause(12, by_label=True, repository="r1")

@@ -7,7 +7,7 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.intake.notices import room_notices
-from corral.bridge.issues import pull_search, scheduler
+from corral.bridge.issues import pull_search, scheduler, summaries
 from corral.bridge.ledger import restores
 from corral.bridge.ledger.issue_tasks import issue_texts, issues
 from corral.bridge.ledger.issue_tasks.issue_runs import Load
@@ -120,7 +120,7 @@ class Backlog:
 
 @pytest.fixture
 def backlog(chat, monkeypatch):
-    for module in (loop, room_notices):
+    for module in (loop, room_notices, summaries):
         monkeypatch.setattr(module, "INTERVAL_S", 0.05)
     made = Backlog(chat)
     tick = scheduler.IssueScheduler.tick

@@ -223,6 +223,17 @@ async def test_a_waiting_task_with_a_title(chat, backlog, roll_back):
     assert list_started(await roll_back()) == [1]
 
 
+@kind("bridge/backlogs")
+async def test_a_waiting_task_that_a_summary_has_listed(chat, backlog, roll_back):
+    chat.agent.card_answer = ports.Unreachable("offline")
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await chat.ledger.execute("UPDATE bridge_issues SET summaries = 1, idle_since = now()")
+    seen = await roll_back()
+    assert list_started(seen) == [1]
+    assert count_posts(seen, "Your issue task has ended.") == 1
+
+
 @kind("bridge/counted_costs")
 async def test_a_guessed_cost_that_has_reached_the_daily_limit(
     chat, backlog, roll_back, monkeypatch

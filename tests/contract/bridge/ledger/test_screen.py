@@ -63,7 +63,9 @@ async def test_the_placeholder_follows_the_work(chat, monkeypatch, room):
 @pytest.mark.suite("ci")
 async def test_a_result_that_an_older_bridge_put_into_the_placeholder_stays(chat, monkeypatch):
     render = results._render_result
-    monkeypatch.setattr(results, "_render_result", lambda run, **_: render(run, edit=True))
+    monkeypatch.setattr(
+        results, "_render_result", lambda run, **_: render(run, edit=True, rings=True)
+    )
     await chat.start()
     asked = await chat.write("@scout ask x")
     await chat.write("yes", **reply(await chat.wait_for_question()))

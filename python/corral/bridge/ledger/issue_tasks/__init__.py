@@ -6,6 +6,7 @@ drops            a `!drop` that has no reply yet
 issue_runs       what a task may wait for, and how many run at once
 blockers         a task's wait for other issues, and other agents' work on its own
 queue_pauses     a shared fault, for which an agent's or a project's tasks wait
+backlogs         the tasks that share a summary, and whether they are idle
 pull_checks      what is known about a pull request that no result has named
 forge_facts      what the forge has last said about a task's pull request and issue
 comments         the record of an issue's comment on its forge

@@ -48,6 +48,9 @@ class Ending(StrEnum):
     KEPT_FAILING = "kept_failing"  # its starts have failed while other tasks worked
 
 
+ENDED_BY_PERSON: Final = (Ending.STOPPED, Ending.DROPPED, Ending.WITHDRAWN)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IssueTask:
     """A row of `bridge_issues`."""
@@ -86,6 +89,7 @@ class IssueTask:
     pull_url: str | None
     reply_reason: str | None
     pull_check: str | None
+    has_background_work: bool
     outcome: str | None
     outcome_line: str
     reply_start: str
@@ -116,6 +120,12 @@ class IssueTask:
     def heeds_others(self) -> bool:
         """Whether its start looks for blockers and others' work. A paused task has begun."""
         return not (self.anyway or self.paused_at)
+
+    @property
+    def may_open_pull(self) -> bool:
+        """Whether it has ended without a pull request or an outcome, but its work goes on."""
+        is_open = not (self.pull_number or self.outcome or self.reason in ENDED_BY_PERSON)
+        return self.state == IssueTaskState.ENDED and self.has_background_work and is_open
 
     @property
     def is_blocked(self) -> bool:

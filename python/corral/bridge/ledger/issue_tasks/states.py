@@ -249,6 +249,8 @@ def _judge_ending(task: IssueTask) -> Status:
     state = _ENDINGS.get(task.reason or "", State.FAILED)
     if state.section is Section.FINISHED:
         return Status(state, issue_texts.describe_ending(task))
+    if task.may_open_pull:
+        return Status(State.RUNNING, "its background work still runs")
     if is_pull_unknown(task):
         return Status(State.UNKNOWN, "its outcome is unknown, and it may have a pull request")
     if task.reason == Reason.ANSWERED:

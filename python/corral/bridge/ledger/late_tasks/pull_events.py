@@ -61,11 +61,13 @@ class EventAdmission:
 
     async def update_pull(self) -> Pull | None:
         """Store the chat that the event belongs to, and return it. None if that is unknown."""
-        pull = await self._read_pull()
+        pull = known = await self._read_pull()
         if pull is None or self.event.task not in ("", pull.task):
             pull = await self._follow_push(pull)
         if pull is None:
             return None
+        if known is None and self.event.kind is EventKind.ENDED:
+            return pull  # a failing base's notice must not become its task's pull request
         names = (self.ghost, self.event.pull)
         await self.connection.execute(SQL["write"], *names, self.event.number, *astuple(pull))
         pull = await self._read_pull()  # its new task may be stopped already

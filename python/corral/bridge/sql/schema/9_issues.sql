@@ -24,6 +24,8 @@ CREATE TABLE bridge_issues (
     move_notice  text,  -- the id of the room notice that precedes its start
     mode_limit   text        NOT NULL DEFAULT '',  -- its mode with the first agent
     label        text        NOT NULL DEFAULT '',  -- the first agent's `issue_label`
+    first_room_id     text,  -- where its summary goes, if it has left that room
+    first_thread_root text,
 
     -- Its chat and its own conversation
     owner        text        NOT NULL,
@@ -50,7 +52,12 @@ CREATE TABLE bridge_issues (
     reply_reason text,  -- like `reason`, of a person's reply that has last pushed that pull request
     pull_check   text,  -- a `ledger.pull_checks.PullCheck`, if the forge must be asked for one
     ended_at     timestamptz,
-    summarised   boolean     NOT NULL DEFAULT false,
+
+    -- Its summary; see corral/bridge/issues/summaries.py
+    summarised   boolean     NOT NULL DEFAULT false,  -- it has ended, and needs no further one
+    summaries    integer     NOT NULL DEFAULT 0,  -- that have listed it
+    idle_since   timestamptz,  -- of its backlog
+    has_background_work boolean NOT NULL DEFAULT false,  -- when its agent was last asked
 
     -- What the agent has said in its last turn. The two texts are content, and one line each.
     outcome      text,  -- a `core.wire.issues.Outcome`, if it has run `cowboy issue result`
@@ -196,13 +203,6 @@ CREATE FUNCTION bridge_issue_cost(
 LANGUAGE sql STABLE AS $$
     SELECT sum(t.cost), bool_or(t.has_unpriced), bool_or(t.is_guess) FROM bridge_task_costs AS t
      WHERE t.issue = $2 OR t.ghost = $1 AND t.task = $3
-$$;
-
--- Whether a task has moved here from an agent that still has open tasks of its owner. Tasks move one
--- by one, so their summary waits for those.
-CREATE FUNCTION bridge_has_tasks_behind(moved_from text, owner text) RETURNS boolean LANGUAGE sql STABLE AS $$
-    SELECT $1 IS NOT NULL
-       AND EXISTS (SELECT FROM bridge_issues AS i WHERE i.ghost = $1 AND i.owner = $2 AND i.state <> 'ended')
 $$;
 
 -- The cause of the pause that a start of this task would meet first, or NULL.

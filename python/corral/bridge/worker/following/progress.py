@@ -17,7 +17,7 @@ from corral.bridge.ids import Stage
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.matrix.render_budget import run_renderer
-from corral.bridge.ports import TaskView
+from corral.bridge.ports import Forbidden, Problem, Sent, TaskView
 from corral.bridge.worker.following import controls
 from corral.bridge.worker.following.steps import SILENT, Silence, format_step, format_todo
 from corral.bridge.worker.job.context import JobRun
@@ -182,14 +182,34 @@ async def _edit_message(run: JobRun, text: str) -> bool:
 
 
 async def close_message(run: JobRun) -> None:
-    """After the result, edit any message that still claims work to name the outcome."""
+    """After the result, edit any message that still claims work to name the outcome.
+
+    That of an issue task or a pull request is removed instead, if the room allows it.
+    """
     with contextlib.suppress(send_event.Undeliverable):
         if earlier := await earlier_posts.find_progress_message(run):
             await run.lease.record_progress_event(earlier.event_id)
         if run.job.progress_event_id or await endings.is_placeholder_left(run):
+            if endings.is_removable(run.job) and await _remove_message(run):
+                return
             txn_id = send_event.event_txn_id(run, Stage.PROGRESS, slot=1)
             outcome = "Paused." if run.job.continue_at else endings.name_outcome(run.job.reason)
             await _post_partial_edit(run, txn_id, outcome, required=True)
+
+
+async def _remove_message(run: JobRun) -> bool:
+    """Return False if the room forbids that."""
+    job = run.job
+    txn_id = send_event.event_txn_id(run, Stage.PROGRESS, slot=2)
+
+    async def redact() -> bool | Problem:
+        event_id = _find_edited(run)
+        response = await run.homeserver.client.redact(job.ghost, job.room_id, txn_id, event_id)
+        return isinstance(response, Sent) if isinstance(response, Sent | Forbidden) else response
+
+    is_removed: bool = await send_event.retry_request(run, redact)
+    crashpoint(crashpoints.PROGRESS_REMOVED)
+    return is_removed
 
 
 async def confirm_partial_edit(run: JobRun) -> None:

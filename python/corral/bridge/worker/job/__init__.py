@@ -6,4 +6,5 @@ chats           describes the job's chat to its agent
 preflight       the checks and downloads before the agent is called
 timeouts        how long the job may take; `waits` records that it waits for its agent
 cancellations   cancels the task of a job that the bridge has given up
+ringing         decides whether its result may notify its person
 """

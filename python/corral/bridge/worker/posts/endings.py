@@ -3,11 +3,13 @@
 from typing import Final
 
 from corral.bridge.domain import Reason
+from corral.bridge.ledger.queue.jobs import Job
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.worker.job import preflight
 from corral.bridge.worker.job.context import JobRun
 from corral.bridge.worker.posts import earlier_posts, send_event
 
+_UNDELIVERED: Final = "Ended, but the result was not delivered in full."
 _REASONS_OF: Final = {
     "Finished.": (Reason.ANSWERED, Reason.NOTHING_TO_REPORT),
     "Stopped.": (Reason.CANCELED, Reason.TASK_CANCELED, Reason.REDACTED),
@@ -26,7 +28,7 @@ _REASONS_OF: Final = {
         Reason.CALL_ABANDONED,
         Reason.MAY_HAVE_RUN,
     ),
-    "Ended, but the result was not delivered in full.": (
+    _UNDELIVERED: (
         Reason.REPLY_UNDELIVERABLE,
         Reason.REPLY_UNREADABLE,
         Reason.RESULT_TOO_LARGE,
@@ -40,6 +42,11 @@ def name_outcome(reason: Reason | None) -> str:
         if reason in reasons:
             return text
     return "Failed."
+
+
+def is_removable(job: Job) -> bool:
+    """Whether the message would only clutter a backlog's chat, which has the job's result."""
+    return bool(job.issue or job.pull) and name_outcome(job.reason) != _UNDELIVERED
 
 
 async def follows_questions(run: JobRun) -> bool:

@@ -15,6 +15,7 @@ from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.matrix.render_budget import run_renderer
+from corral.bridge.worker.job import ringing
 from corral.bridge.worker.job.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, JobRun
 from corral.bridge.worker.job.preflight import FRESH_JOB_S, may_speak
 from corral.core import logs
@@ -301,7 +302,8 @@ async def prepare_artifact(
     uploaded: ports.Uploaded | str = await retry_request(run, try_upload)
     if isinstance(uploaded, str):
         _log.warning("upload refused", job_id=job.job_id, code=uploaded)
-        where = dataclasses.replace(where, notify=job.sender or None, header="")  # the reply has it
+        notify = job.sender if job.sender and await ringing.may_ring(run) else None
+        where = dataclasses.replace(where, notify=notify, header="")  # the reply has it
         name = " ".join((artifact.name or artifact.artifact_id).replace("`", "'").split())
         text = FILE_MISSING.format(name=name[: messages.NAME_MAX_CHARS], code=uploaded.upper())
         notice = run.contents.answer(where, text, failed=False, our_id=txn_id)[0]
