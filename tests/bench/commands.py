@@ -21,7 +21,7 @@ from tests.harness.night.backlog_stack import PROCESSES, BacklogStack
 
 COUNTS = (1, 50, 500)
 BATCH_MAX = 50  # of one `!issue`
-ROUNDS = 5
+ROUNDS = 9
 ANSWERS = {
     "!help": "Just write to me",
     "!issues": "**Running**",

@@ -37,6 +37,7 @@ class Watch:
         self.ids = []
         self.sightings = []
         self.texts = []
+        self.titles = []
         self._events = []
         route = {name: getattr(server, name) for name in ("kind", "url", "repository", "token")}
         route |= {"branch": "", "journal": ""}
@@ -68,6 +69,7 @@ class Watch:
         self._events.append((event.kind, event.number))
         self.ids.append(event.id)
         self.sightings.append(event.sighting)
+        self.titles.append(event.title)
         self.handed_over_s = event.handed_over_s
         self.texts.append(late.result.reply.decode())
         return True
@@ -94,6 +96,7 @@ def test_a_writers_label_on_a_writers_issue_is_one_event(server, tmp_path):
     theirs = add_labelled(server, author="eve")
     assert watch.poll() == [("added", ours), ("notice", theirs)]
     assert f"`!issue {theirs}`" in watch.texts[-1]
+    assert watch.titles == ["Fix the cart", ""]
     server.add_issue_comment(ours, "ann", "Thanks.")
     assert watch.poll() == []
 

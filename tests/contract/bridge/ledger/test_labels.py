@@ -20,7 +20,7 @@ TASKS = "SELECT owner, room_id, by_label, reason FROM bridge_issues ORDER BY acc
 async def emit(chat, name, kind=LabelKind.ADDED, owner="", sighting=""):
     cursor = next(CURSORS)
     event = LabelEvent(id=name, kind=kind, project="app", repository="r1", number=12, owner=owner)
-    event = replace(event, sighting=sighting)
+    event = replace(event, sighting=sighting, title="Fix the cart")
     fields = {"facts": RunFacts(label_event=event), "notice": f"News {name}."}
     chat.agent.late.put_nowait(ports.LateTask(cursor, name, "labels", "", "", True, "", **fields))
     await chat.wait_for_row("SELECT cursor = $1 FROM bridge_late_cursors", cursor)
@@ -33,6 +33,8 @@ async def test_only_a_new_label_starts_another_task(chat, monkeypatch):
     await emit(chat, "first")
     await emit(chat, "second")
     await chat.wait_for_post("already taken", DIRECT)
+    await chat.write("!issues", room=DIRECT)
+    await chat.wait_for_post("- 12 `Fix the cart`: waits", DIRECT)
     await emit(chat, "removed", LabelKind.REMOVED)
     await chat.wait_for_post("withdrawn", DIRECT)
     for name in ("first", "second"):
