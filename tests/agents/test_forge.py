@@ -235,7 +235,8 @@ async def follow_second_task(lab, shop, night, up, stack):
 
     await night.person.say(night.room, "!pulls")
     overview = await read_post(night, "Open pull requests", since)
-    assert "/pulls/3) `second` **Waits for you.**" in overview
+    assert "/pulls/3) `second` (+" in overview
+    assert "**Waits for you.**" in overview
     forge.end_pull(3, "merged")
     await hear("Pull request 3, `second`: It was merged.")
     assert len(night.list_posts()[since:]) == 8

@@ -37,6 +37,7 @@ from corral.bridge.intake.parsing.mentions import Ghosts
 from corral.bridge.intake.rooms.lookups import Lookups
 from corral.bridge.intake.stages.loops import LoopBreaker
 from corral.bridge.intake.timed_retries import admit_retry, read_request
+from corral.bridge.issues.forge_watch import ForgeWatch
 from corral.bridge.issues.label_owners import LabelOwners
 from corral.bridge.issues.terms import TermsReader
 from corral.bridge.ledger import restores
@@ -375,14 +376,16 @@ class Bridge:
     ) -> Loop:
         settings = self.settings
         refusal = self._access.access_refusal
+        queries = Queries(ledger, agents, AgentCards(agents))
         owners = LabelOwners(
             defaults={agent: settings.find_only_person(agent) for agent in settings.agents},
             resolve_room=functools.partial(find_latest_chat, rooms, directory),
             refusal=refusal,
             plain_direct_chats=settings.plain_direct_chats,
-            terms=TermsReader(Queries(ledger, agents, AgentCards(agents)), directory),
+            terms=TermsReader(queries, directory),
         )
-        watcher = LateWatcher(ledger, agents, settings.limits, refusal, self.counts, owners)
+        forge = ForgeWatch(queries, settings.agents)
+        watcher = LateWatcher(ledger, agents, settings.limits, refusal, self.counts, owners, forge)
         # A guess from the settings. The watcher fetches the cards of these agents at once.
         gateways = {
             key

@@ -106,7 +106,8 @@ class GitHubMock(ForgeMock):
     ) -> Response | None:
         match call:
             case ["GET"]:
-                return Response(200, self._format_pull(pull) | self._format_details(pull))
+                details = self._format_details(pull) | self.count_lines(pull)
+                return Response(200, self._format_pull(pull) | details)
             case ["PATCH"]:
                 pull.title = fields.get("title", pull.title)
                 pull.body = fields.get("body", pull.body)
@@ -256,7 +257,9 @@ class GitHubMock(ForgeMock):
             return self._format_text(issue, "issues") | fields
         fields = self._format_text(issue, "pull")
         closer = self._format_user(issue.ended_by) if issue.ended_by else None
-        return fields | {"pull_request": {"html_url": fields["html_url"]}, "closed_by": closer}
+        merged_at = issue.updated if issue.state == "merged" else None
+        pull = {"html_url": fields["html_url"], "merged_at": merged_at}
+        return fields | {"pull_request": pull, "closed_by": closer}
 
     def _format_pull(self, pull: MockPull) -> dict:
         head = self._read_head(pull)

@@ -68,6 +68,9 @@ class GitLabMock(ForgeMock):
     def _serve_graphql(self, query: str, variables: dict) -> Response:
         if not self.has_graphql:
             return Response(200, {"errors": [{"message": "Field 'workItems' doesn't exist"}]})
+        if "diffStatsSummary" in query:
+            pull = {"diffStatsSummary": self.count_lines(self.get_pull(variables["iid"]))}
+            return Response(200, {"data": {"project": {"mergeRequest": pull}}})
         issue = self.issues[int(variables["iid"])]
         if "blockedByCount" in query and not self.links.is_offered:
             return Response(200, {"errors": [{"message": "Field 'blockedByCount' doesn't exist"}]})
@@ -88,6 +91,7 @@ class GitLabMock(ForgeMock):
                 pulls = [pull for pull in self.pulls[::-1] if branch in ("", pull.branch)]
                 if request.query.get("state") == "opened":
                     pulls = [pull for pull in pulls if pull.state == "open"]
+                pulls = self._keep_updated(request, pulls)
                 return self._paginate(request, pulls, format_item=self._format_pull)
             case ["POST", "merge_requests"]:
                 return self._create_pull(fields)

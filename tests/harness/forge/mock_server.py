@@ -376,6 +376,7 @@ class ForgeMock:
 
     def set_issue_state(self, number: int, state: str) -> None:
         self.issues[number].state = state
+        self.issues[number].updated = self._tick()
 
     def set_label(self, number: int, label: str, author: str, *, is_added: bool = True) -> None:
         issue = self.issues[number]
@@ -394,7 +395,14 @@ class ForgeMock:
         issues = list(self.issues.values())
         if label := request.query.get("labels"):
             return [one for one in issues if one.state == "open" and label in one.labels]
-        return issues
+        if "since" in request.query:
+            issues += self.pulls
+        return self._keep_updated(request, issues)
+
+    def _keep_updated(self, request: Request, items: list) -> list:
+        """Only real times can be compared with a client's."""
+        since = request.query.get("since") or request.query.get("updated_after", "")
+        return [one for one in items if not self.has_real_times or one.updated >= since]
 
     def add_issue_comment(self, number: int, author: str, text: str) -> Note:
         return self._add_note(self.issues[number], author, text, self._tick())
@@ -521,6 +529,15 @@ class ForgeMock:
                 command, env=GIT_ENV, capture_output=True, text=True, check=False
             )
         return self._git_results[arguments]
+
+    def count_lines(self, pull: MockPull) -> dict[str, int]:
+        commits = f"{self.read_branch(pull.base)}...{self._read_head(pull)}"
+        lines = self._run_git_once("diff", "--numstat", commits).stdout.splitlines()
+        counts = [line.replace("-", "0").split()[:2] for line in lines]
+        return {
+            "additions": sum(int(added) for added, _ in counts),
+            "deletions": sum(int(deleted) for _, deleted in counts),
+        }
 
     def has_conflict(self, pull: MockPull) -> bool:
         commits = (self._read_head(pull), self.read_branch(pull.base) or "")

@@ -181,7 +181,7 @@ with subtest("a review starts one turn, through a switch and a SIGKILL of every 
     alice.wait_for("Rename the basket.")
     assert count_commits("--branches=corral") == 4
     alice.say("!pulls")
-    alice.wait_for("A writer has requested changes.")
+    alice.wait_for("It has a requested change.")
     expect(alice.run("echo system $SYSTEM"), "system changed")
     assert count_posts(alice, "Rename the basket.") == 1
     assert count_posts(alice, "No person has sent this message") == 0  # a second turn's echo

@@ -70,9 +70,9 @@ def _format_entry(entry: Entry) -> str:
     words = [f"- {name}"]
     if title := fit_code_span(" ".join(entry.title.split())).strip():
         words.append(f"`{title}`")
+    words += entry.status.split()
     if entry.needs_person:
         words.append("**Waits for you.**")
-    words += entry.status.split()
     if entry.age_s is None:
         words.append("Not checked yet.")
     return " ".join(words)

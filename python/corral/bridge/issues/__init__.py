@@ -10,6 +10,7 @@ A task is a row in `ledger.issue_tasks`, and gets a job only when its agent has 
     3. endings        settles a task that has no open job, and tells its owner (`chat_notices`)
        pauses         makes tasks wait while their starts would do no work, by `pause_rules`
     4. pull_search    has the forge asked for a pull request that no result has named
+       forge_watch    keeps what the forge says about its pull request and issue in the ledger
     5. summaries      sends the one summary of a backlog, when `summary_rules` allow it
 
 `fallback` moves waiting tasks to another agent. `terms` asks a runner for a chat's model and mode.

@@ -1,8 +1,8 @@
 """What the forge says now about issue tasks' pull requests and issues. No I/O.
 
 A `Query` is the text of a steering message, and its reply is a `Report`. A query is also a
-subscription to one signal: once its reply would differ, the runner sends late output with the fact
-`has_forge_news`, and the bridge asks again.
+subscription to one signal: once its reply would differ, the runner sends late output that follows
+the query, and the bridge asks again.
 """
 
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ from typing import Annotated, Final
 from corral.core import codec
 from corral.core.wire import issues
 from corral.core.wire.pulls import PullFacts
-from corral.core.wire.values import Id, OptionalText, PositiveNumber, Text, require_number
+from corral.core.wire.values import Id, Number, OptionalText, PositiveNumber, Text, require_number
 
 QUERY: Final = f"{issues.QUERY}-facts"
 NUMBERS_MAX: Final = 1000  # of each kind, in a query
@@ -38,7 +38,7 @@ class Query:
 class PullEntry:
     number: PositiveNumber
     facts: PullFacts | None = None  # None if it has not been read
-    age_s: int = 0  # of those facts
+    age_s: Number = 0  # of those facts
     staleness: OptionalText = ""  # Corral's clause on why polls do not update them
 
 

@@ -10,7 +10,15 @@ from enum import StrEnum
 from typing import Annotated, Any, Final
 
 from corral.core import codec
-from corral.core.wire.values import FilledId, Flag, Id, PositiveNumber, format_text, require_id
+from corral.core.wire.values import (
+    FilledId,
+    Flag,
+    Id,
+    OptionalText,
+    PositiveNumber,
+    format_text,
+    require_id,
+)
 
 PULLS_URI: Final = "urn:corral:a2a:pulls:1"  # a card extension
 QUERY: Final = "/corral-pulls"
@@ -138,6 +146,7 @@ class Entry:
     age_s: Annotated[int | None, lambda value: None if value is None else int(value)]
     place: Place | None = None  # None if it is the only one on its base
     facts: PullFacts | None = None  # without their `place`; release 0.11 sends none
+    remarks: OptionalText = ""  # those sentences of `status` that add to `facts`
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ failing polls. `records` and `snapshots` define the stored data. `texts` and `ov
 wording. `labels` polls for issues that are handed over by a label, within the same budget.
 So does `blocker_polls` for what blocks waiting tasks, through its child `blockers_main`.
 `merge_orders` compares the pull requests on one base with each other.
+`watches` tells a bridge the `pull_facts` of its issue tasks, and whether their issues are open.
 `writer_checks` finds the projects whose forge does not say who may write.
 
 In a project with a check, `checking` runs Corral's own: `pull_checks` on each pull request, where

@@ -39,6 +39,7 @@ from corral.runner.tasks import report_errors
 if TYPE_CHECKING:
     from corral.runner.checks.checker import Checker
     from corral.runner.follow.checking import Checking
+    from corral.runner.follow.watches.watcher import Watcher
 
 RETRY_WAIT_MS: Final = 3_600_000  # an automatic retry that is this late no longer starts
 RESET_WAIT_MAX_MS: Final = 6 * 3_600_000  # no retry waits longer for a usage limit to reset
@@ -105,6 +106,10 @@ class Follower:
             may_be_in_use=partial(self._is_in_use, asks_git=False),
             checks=self._check_folders,
         )
+        self._context = context
+        self._spool = spool
+        self._loaded_ms = wall_ms()
+        self._watcher: Watcher | None = None
         self._pollers = {name: Poller(name, context) for name in names}
         self._checking = self._open_checking(spool)
         self.merge_orders = self._open_merge_orders(channels / f"merge-orders-{agent}" / source)
@@ -129,6 +134,21 @@ class Follower:
         orders = MergeOrders(directory, self._list_polled, self._checker)
         self._store.listeners.append(lambda _project: orders.note_change())
         return orders
+
+    def open_watcher(self) -> Watcher:
+        """Return what answers a bridge's queries about issue tasks. The first one loads it."""
+        if self._watcher is None:
+            from corral.runner.follow.watches.watcher import Watcher
+
+            orders = self.merge_orders
+            find_places = orders.find_places if orders else dict
+            watcher = Watcher(
+                self._context, self._pollers, find_places, self._spool, self._loaded_ms
+            )
+            if orders:
+                orders.listeners.append(lambda _keys: watcher.note_change())
+            self._watcher = watcher
+        return self._watcher
 
     def _list_polled(self) -> list[PullRecord]:
         return [record for poller in self._pollers.values() for record in poller.list_records()]
@@ -187,6 +207,7 @@ class Follower:
     async def close(self) -> None:
         """Stop polling and checking."""
         tasks = [*self._tasks, *self._terminals.values()]
+        tasks += self._watcher.tasks if self._watcher else ()
         for task in tasks:
             task.cancel()
         if tasks:
@@ -402,7 +423,11 @@ class Follower:
                     is_in_use = await self._is_in_use(record, asks_git=False)
                     staleness = poller.explain_staleness(record)
                     entry = overview.describe_record(
-                        record, wall_ms(), is_in_use=is_in_use, staleness=staleness
+                        record,
+                        wall_ms(),
+                        is_in_use=is_in_use,
+                        staleness=staleness,
+                        may_fix=poller.may_fix,
                     )
                     entries.append(replace(entry, place=places.get(record.key)))
         return sorted(entries, key=lambda entry: (not entry.needs_person, -entry.number))

@@ -4,19 +4,21 @@ from corral.core.wire.pulls import Entry
 from corral.core.wire.values import TEXT_MAX_CHARS
 from corral.runner.follow import event_rules
 from corral.runner.follow.event_rules import ConditionKind
+from corral.runner.follow.pull_facts import make_facts
 from corral.runner.follow.records import PullRecord
 from corral.runner.follow.snapshots import Snapshot
-from corral.runner.forge.statuses.status_texts import describe_status
+from corral.runner.forge.statuses.status import ChecksResult
+from corral.runner.forge.statuses.status_texts import describe_others_push, describe_status
 from corral.runner.spending.texts import format_estimate
 
 
 def describe_record(
-    record: PullRecord, now_ms: int, *, is_in_use: bool, staleness: str = ""
+    record: PullRecord, now_ms: int, *, is_in_use: bool, staleness: str = "", may_fix: bool = False
 ) -> Entry:
     """Return a pull request's entry for the chat command `!pulls`, as of the last poll.
 
     `is_in_use` says whether the agent is working on it now, and `staleness` why polls do not
-    update it, if they do not.
+    update it, if they do not. `may_fix` says whether its project starts follow-up turns.
     """
     snapshot = record.snapshot
     cost = _describe_cost(record)
@@ -29,8 +31,10 @@ def describe_record(
     sentences = [describe_status(snapshot.status), _describe_reviews(snapshot)]
     if snapshot.status.pull.is_draft:
         sentences.insert(0, "It is a draft.")
+    remarks = _list_remarks(snapshot)
     if staleness:  # first, because a long status is cut
         sentences.insert(0, f"These facts are stale, because {staleness}.")
+        remarks.insert(0, sentences[0])
     if is_in_use:
         sentences.append("The agent is working on it.")
     return Entry(
@@ -41,7 +45,24 @@ def describe_record(
         status=_end_with(" ".join(filter(None, sentences)), cost),
         needs_person=not is_in_use and _waits_for_person(record, snapshot),
         age_s=max(now_ms - record.read_ms, 0) // 1000,
+        facts=make_facts(record, now_ms, may_fix=may_fix, is_in_use=is_in_use),
+        remarks=_end_with(" ".join(filter(None, remarks)), cost),
     )
+
+
+def _list_remarks(snapshot: Snapshot) -> list[str]:
+    """Return the sentences that its state in the bridge's words does not replace."""
+    status = snapshot.status
+    remarks = [status.remark]
+    if status.caveat and status.checks is ChecksResult.PASSED:
+        remarks.append("The token may not see all checks.")
+    if status.waiting:
+        remarks.append("A check waits for a person.")
+    if status.is_ours is False:
+        remarks.append(describe_others_push(status))
+    if not status.changes_requested_by:
+        remarks.append(_describe_reviews(snapshot))
+    return remarks
 
 
 def _describe_cost(record: PullRecord) -> str:

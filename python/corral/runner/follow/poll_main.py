@@ -307,12 +307,24 @@ class _Poll:
             if pull.state == "merged":
                 return await self._read_merged(pull)
             return Snapshot(Status(pull.head, pull))
+        pull = await self._add_size(target, pull)
         snapshot = await self._read_open(target, pull)
         # Only a turn depends on a scheduled merge, and a whole reading precedes each turn.
         if target.depth < ReadDepth.ALL and _is_same_status(target.snapshot, snapshot):
             return snapshot
         pull = await self._forge.add_scheduled_merge(pull)
         return replace(snapshot, status=replace(snapshot.status, pull=pull))
+
+    async def _add_size(self, target: PollTarget, pull: Pull) -> Pull:
+        """Add the size, if the forge has left it out. It is asked for only around a new commit."""
+        known = target.snapshot.status.pull if target.snapshot else None
+        if pull.additions is not None:
+            return pull
+        if known is None or (known.head, known.base) != (pull.head, pull.base):
+            return await self._forge.add_size(pull)
+        if target.depth is ReadDepth.ALL and not (known.additions or known.deletions):
+            return await self._forge.add_size(pull)  # it may not have been counted yet
+        return replace(pull, additions=known.additions, deletions=known.deletions)
 
     async def _read_merged(self, pull: Pull) -> Snapshot:
         """Read where a merge has taken the work. If the forge refuses, only the base is known."""

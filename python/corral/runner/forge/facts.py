@@ -39,6 +39,16 @@ class Pull:
     ended_by: str = ""  # who merged or closed it, if the forge says
     is_by_bot: bool = False
     merged: str = ""  # the forge's time of its merge, if it says
+    additions: int | None = None  # lines; None unless `read_pull` or `add_size` has found them
+    deletions: int | None = None
+
+
+class Subject(NamedTuple):
+    """An issue or a pull request, of which only the state is known."""
+
+    number: int
+    is_pull: bool
+    state: Literal["open", "closed", "merged"] = "open"
 
 
 class Issue(NamedTuple):

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from corral.core.wire import (
+    forge_facts,
     issue_comments,
     issue_drops,
     issue_looks,
@@ -70,6 +71,11 @@ def start_query(
         channels_folder = source.find_channel(request.session).directory.parent
         write = partial(write_comments, source.plan, source.git, comment_query, channels_folder)
         return ReportRun(write, issue_comments.CommentReport.encode, on_over)
+
+    facts_query = forge_facts.decode_query(request.prompt.decode(errors="replace"))
+    if facts_query and request.origin.conversations and source.follower:
+        answer = partial(source.follower.open_watcher().answer, facts_query, request)
+        return ReportRun(answer, forge_facts.Report.encode, on_over)
     drop_query = issue_drops.decode_query(request.prompt.decode(errors="replace"))
     if drop_query and len(request.origin.conversations) == 1:
         from corral.runner.runs.drop_run import DropRun

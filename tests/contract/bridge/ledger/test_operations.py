@@ -13,8 +13,10 @@ import prometheus_client  # noqa: F401  its import reads files, which must not h
 import pytest
 
 from corral.bridge import ids
+from corral.bridge.a2a.queries import Queries
 from corral.bridge.domain import Limits
 from corral.bridge.errors import JobStateError, NoSuchJobError
+from corral.bridge.issues.forge_watch import ForgeWatch
 from corral.bridge.ledger import database
 from corral.bridge.ledger.database import KNOWN, Ledger, Target, connection
 from corral.bridge.ledger.operators import admin
@@ -245,7 +247,13 @@ async def test_the_watches_of_idle_agents_share_a_connection(one_target):
     agents = SimpleNamespace(list_late=list_late, card=card, sends_late_output=lambda _: True)
     async with Ledger(one_target, len(ghosts)) as ledger:
         watcher = LateWatcher(
-            ledger, agents, Limits(), refusal=None, counts=None, label_owners=None
+            ledger,
+            agents,
+            Limits(),
+            None,
+            None,
+            None,
+            ForgeWatch(Queries(ledger, agents, None), ()),
         )
         watching = asyncio.create_task(watcher.run(ghosts, active, gateways=ghosts))
         active.set()

@@ -436,7 +436,7 @@ async def test_the_overview_answers_at_once_and_keeps_forge_text_plain(chat, run
     overview = await ask()
     may_run.set()
     _, first, second, _, age = overview["body"].splitlines()
-    assert first == "- #13 `Second` **Waits for you.** Approved."
+    assert first == "- #13 `Second` Approved. **Waits for you.**"
     assert ("Waits" in second, age) == (False, "These facts are at most 3 min old.")
     html = overview["formatted_body"]
     assert (html.count("<a "), "<b>" in html, overview["msgtype"]) == (1, False, "m.notice")

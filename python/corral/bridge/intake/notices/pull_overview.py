@@ -4,12 +4,17 @@ import asyncio
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from corral.bridge import ports
 from corral.bridge.a2a import content
 from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import pull_texts
+from corral.bridge.ledger.issue_tasks import forge_facts, overview, states
+from corral.bridge.ledger.issue_tasks.forge_facts import FollowUp
+from corral.bridge.ledger.issue_tasks.issues import IssueTaskState
+from corral.bridge.ledger.issue_tasks.states import TaskFacts
 from corral.bridge.ledger.late_tasks.pull_events import SQL
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.chats import describe_room
@@ -57,7 +62,7 @@ class PullOverview:
             if report is None:
                 silent.append(ghost)
             else:
-                entries += await self._add_open_turns(ghost, report)
+                entries += await self._reword(ghost, report)
                 left_out += report.left_out
         return pull_texts.format_overview(entries, left_out, [self.names[one] for one in silent])
 
@@ -80,10 +85,49 @@ class PullOverview:
         text, _ = content.compose_reply(view.text, view.artifacts)
         return pulls.decode_report(text)
 
-    async def _add_open_turns(self, ghost: str, report: pulls.Report) -> list[pulls.Entry]:
-        """One with an open turn waits for the person only while that turn asks a question."""
-        working, asking = await self.queries.ledger.fetchrow(SQL["busy"], ghost)
+    async def _reword(self, ghost: str, report: pulls.Report) -> list[pulls.Entry]:
+        """Add what only the ledger knows: each one's open turn and issue task."""
+        async with self.queries.ledger.connection() as connection:
+            working, asking = await connection.fetchrow(SQL["busy"], ghost)
+            tasks = await forge_facts.find_tasks(
+                connection, ghost, [one.pull for one in report.pulls]
+            )
+            known = await overview.read_facts(connection, list(tasks.values()))
+        task_of = dict(zip(tasks, known, strict=True))
+        follow_ups = dict.fromkeys(working, FollowUp.OPEN) | dict.fromkeys(asking, FollowUp.ASKS)
         return [
-            replace(entry, needs_person=entry.pull in asking) if entry.pull in working else entry
+            reword_entry(entry, follow_ups.get(entry.pull, FollowUp.NONE), task_of.get(entry.pull))
             for entry in report.pulls
         ]
+
+
+def reword_entry(entry: pulls.Entry, follow_up: FollowUp, task: TaskFacts | None) -> pulls.Entry:
+    """Give an entry its issue, its size and the words of `!issues`.
+
+    One with an open turn waits for the person only while that turn asks a question.
+    """
+    if follow_up is not FollowUp.NONE:
+        entry = replace(entry, needs_person=follow_up is FollowUp.ASKS)
+    about = [f"for issue {task.task.number}"] if task else []
+    status = entry.status
+    if entry.facts:
+        pull = replace(entry.facts, place=entry.place)
+        status = f"{_describe_state(entry.number, pull, follow_up, task)} {entry.remarks}"
+        if pull.additions is not None and pull.deletions is not None:
+            about.append(f"+{pull.additions} \N{MINUS SIGN}{pull.deletions}")
+    return replace(entry, status=f"({', '.join(about)}) {status}" if about else status)
+
+
+def _describe_state(
+    number: int, pull: pulls.PullFacts, follow_up: FollowUp, task: TaskFacts | None
+) -> str:
+    name = f"pull request {number}"
+    if task and task.task.state == IssueTaskState.ENDED and not task.job:
+        follow_up = task.forge.follow_up if follow_up is FollowUp.NONE else follow_up
+        forge = replace(task.forge, pull=pull, follow_up=follow_up)
+        words = states.judge(replace(task, forge=forge), datetime.now(UTC)).words
+    else:
+        words = states.judge_pull(name, pull, follow_up).words
+    if words.startswith(name):
+        return f"It{words.removeprefix(name)}."
+    return f"{words[:1].upper()}{words[1:]}."

@@ -8,6 +8,7 @@ from corral.bridge import crashpoints, periodic, ports
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
 from corral.bridge.issues import label_events
+from corral.bridge.issues.forge_watch import ForgeWatch, is_signal
 from corral.bridge.issues.label_events import OwnersChat
 from corral.bridge.issues.label_owners import LabelOwners
 from corral.bridge.ledger import background
@@ -39,6 +40,7 @@ class LateWatcher:
         refusal: AccessCheck,
         counts: JobMetrics,
         label_owners: LabelOwners,
+        forge_watch: ForgeWatch,
     ) -> None:
         self._ledger = ledger
         self._agents = agents
@@ -46,6 +48,7 @@ class LateWatcher:
         self._refusal = refusal
         self._counts = counts
         self._label_owners = label_owners
+        self._forge_watch = forge_watch
         # Idle agents' long polls end together, and each would keep a connection of the pool open.
         self._reading_cursor = asyncio.Lock()
 
@@ -58,6 +61,7 @@ class LateWatcher:
         """
         async with asyncio.TaskGroup() as group:
             group.create_task(self._check_access(active))
+            group.create_task(self._forge_watch.run(active))
             for ghost in ghosts:
                 group.create_task(self._fetch_card(ghost, active, at_once=ghost in gateways))
                 group.create_task(self._watch(ghost, active))
@@ -115,6 +119,10 @@ class LateWatcher:
             return tasks.code
         for task in tasks:
             crashpoint(crashpoints.LATE_LISTED)
+            if is_signal(task):  # a start asks anyway, so a kill loses nothing
+                self._forge_watch.note_news(ghost)
+                await self._ledger.execute(SQL["advance"], ghost, task.cursor)
+                continue
             if event := task.facts.label_event:
                 chat = await self._label_owners.find_chat(ghost, event)
                 if not isinstance(chat, OwnersChat | str):
@@ -125,6 +133,8 @@ class LateWatcher:
                     self._ledger, ghost, task, self._limits, self._refusal
                 )
             self._counts.count_late(result)
+            if task.facts.pull_event:  # it may name a task's pull request, and a signal can be lost
+                self._forge_watch.note_news(ghost)
             if result is Result.DEFERRED:
                 return "queue_full"
         if not tasks:

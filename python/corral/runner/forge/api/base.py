@@ -25,6 +25,7 @@ from corral.runner.forge.facts import (
     Labelling,
     Pull,
     Renderer,
+    Subject,
 )
 from corral.runner.forge.routes import ForgeRoute
 
@@ -96,6 +97,10 @@ class Forge(ABC):
 
     async def add_scheduled_merge(self, pull: Pull) -> Pull:
         """Return the pull request with `merges_itself` set, if that needs requests of its own."""
+        return pull
+
+    async def add_size(self, pull: Pull) -> Pull:
+        """Return the pull request with its size, if that needs a request of its own."""
         return pull
 
     async def check_access(self) -> None:
@@ -259,6 +264,10 @@ class Forge(ABC):
     @abstractmethod
     async def read_issue(self, number: int) -> Issue | None:
         """Return an issue, or None if it is missing, confidential or really a pull request."""
+
+    @abstractmethod
+    async def list_updated(self, since: str) -> list[Subject]:
+        """Return the issues and pull requests that have changed since this time of the forge's."""
 
     @abstractmethod
     async def read_history(self, subject: Issue | Pull) -> History:

@@ -36,6 +36,7 @@ from corral.runner.forge.facts import (
     Pull,
     Renderer,
     ReviewVerdict,
+    Subject,
 )
 from corral.runner.forge.routes import ForgeRoute
 
@@ -420,6 +421,10 @@ class Gitea(Forge):
 
     async def list_closing_pulls(self, number: int) -> list[PullLink]:
         return parse_gitea_closing(await self._list_events(number, "pull_ref", "comment_ref"))
+
+    async def list_updated(self, since: str) -> list[Subject]:
+        items = await self.client.read_pages("/issues", state="all", since=since)
+        return list(map(github_formats.parse_subject, items))
 
     async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="open", type="issues", labels=label)

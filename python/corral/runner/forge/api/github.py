@@ -30,6 +30,7 @@ from corral.runner.forge.api.github_formats import (
     parse_labelled_issues,
     parse_login,
     parse_pull,
+    parse_subject,
 )
 from corral.runner.forge.api.issue_links import GITHUB_CLOSING_FIELDS, parse_github_closing
 from corral.runner.forge.facts import (
@@ -43,6 +44,7 @@ from corral.runner.forge.facts import (
     Labelling,
     Pull,
     ReviewVerdict,
+    Subject,
 )
 from corral.runner.forge.routes import ForgeRoute
 
@@ -223,6 +225,10 @@ class GitHub(Forge):
     async def list_closing_pulls(self, number: int) -> list[PullLink]:
         fields = await self._query_graphql("issue", number, GITHUB_CLOSING_FIELDS)
         return parse_github_closing(fields)
+
+    async def list_updated(self, since: str) -> list[Subject]:
+        items = await self.client.read_pages("/issues", state="all", since=since)
+        return list(map(parse_subject, items))
 
     async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="open", labels=label)

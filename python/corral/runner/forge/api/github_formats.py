@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from corral.runner.forge.api.base import DELETED_USER, format_time, is_about_label, read_time
-from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Labelling, Pull
+from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Labelling, Pull, Subject
 
 _STATUS_STATES: Final = {
     "pending": CheckState.RUNNING,
@@ -34,7 +34,22 @@ def parse_pull(item: Any) -> Pull:
         updated=format_time(item["updated_at"]),
         merged=format_time(item["merged_at"]) if item.get("merged_at") else "",
         is_by_bot=_is_bot(item["user"]),
+        additions=_parse_count(item.get("additions")),
+        deletions=_parse_count(item.get("deletions")),
     )
+
+
+def _parse_count(value: object) -> int | None:
+    """Return a number of lines, or None if the forge has left it out."""
+    return value if isinstance(value, int) and value >= 0 else None
+
+
+def parse_subject(item: Any) -> Subject:
+    """Convert an item of the list of issues, which has the pull requests too."""
+    pull = item.get("pull_request")
+    if pull and pull.get("merged_at"):
+        return Subject(int(item["number"]), is_pull=True, state="merged")
+    return Subject(int(item["number"]), bool(pull), "open" if item["state"] == "open" else "closed")
 
 
 def parse_issue(item: Any) -> Issue:

@@ -32,6 +32,7 @@ from corral.runner.forge.facts import (
     Labelling,
     Pull,
     ReviewVerdict,
+    Subject,
 )
 from corral.runner.forge.routes import ForgeRoute
 
@@ -44,6 +45,10 @@ _HISTORY_QUERY: Final = (
     "query($path: ID!, $iid: String!) { project(fullPath: $path) { workItems(iid: $iid) { nodes { "
     "createdAt widgets { ... on WorkItemWidgetDescription { lastEditedAt lastEditedBy { username } "
     "} } } } } }"
+)
+_SIZE_QUERY: Final = (
+    "query($path: ID!, $iid: String!) { project(fullPath: $path) { mergeRequest(iid: $iid) { "
+    "diffStatsSummary { additions deletions } } } }"
 )
 
 
@@ -110,6 +115,21 @@ class GitLab(Forge):
             return replace(pull, has_conflict=_parse_conflict(item), merges_itself=merges_itself)
         user = item.get("merge_user" if pull.state == "merged" else "closed_by") or {}
         return replace(pull, ended_by=user.get("username", ""))
+
+    async def add_size(self, pull: Pull) -> Pull:
+        """Only GraphQL counts the lines. If that fails, the size is unknown."""
+        variables = {"path": self.route["repository"], "iid": str(pull.number)}
+        query = {"query": _SIZE_QUERY, "variables": variables}
+        try:
+            response = await self.client.call("POST", f"{self.route['url']}/api/graphql", query)
+            size = response["data"]["project"]["mergeRequest"]["diffStatsSummary"]
+            return replace(pull, additions=int(size["additions"]), deletions=int(size["deletions"]))
+        except ForgeError as error:
+            if error.wait_s:
+                raise
+        except LookupError, TypeError, ValueError:
+            pass
+        return pull
 
     async def create_pull(
         self, branch: str, base: str, title: str, body: str, *, is_draft: bool
@@ -292,6 +312,12 @@ class GitLab(Forge):
             if not error.is_refusal:
                 raise
             return []
+
+    async def list_updated(self, since: str) -> list[Subject]:
+        issues = await self.client.read_pages("/issues", updated_after=since)
+        pulls = await self.client.read_pages(self.pulls_path, updated_after=since)
+        subjects = [Subject(one.number, False, one.state) for one in map(_parse_issue, issues)]
+        return subjects + [Subject(one.number, True, one.state) for one in map(_parse_pull, pulls)]
 
     async def _list_issues_by_label(self, label: str) -> list[Issue]:
         items = await self.client.read_pages("/issues", state="opened", labels=label)

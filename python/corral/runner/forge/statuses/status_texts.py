@@ -18,8 +18,12 @@ def describe_status(status: Status) -> str:
     if status.has_conflict is None:
         sentences.append("The forge has not yet said whether it conflicts with its base.")
     if status.is_ours is False:
-        sentences.append(f"Somebody else has pushed its latest commit, `{status.commit[:7]}`.")
+        sentences.append(describe_others_push(status))
     return " ".join(sentences)
+
+
+def describe_others_push(status: Status) -> str:
+    return f"Somebody else has pushed its latest commit, `{status.commit[:7]}`."
 
 
 def _describe_checks(status: Status) -> str:
