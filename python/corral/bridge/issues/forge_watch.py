@@ -1,7 +1,7 @@
 """Keep the ledger's facts about issue tasks' pull requests and issues current.
 
 The runner signals a change, and the bridge then asks for all facts of that project. It also asks at
-its start, when its tasks change, and every ten minutes. So a lost signal, a kill or a restore only
+its start, when its tasks change, and every five minutes. So a lost signal, a kill or a restore only
 delays a fact, and no fact depends on the order of deliveries.
 """
 
@@ -23,10 +23,11 @@ from corral.core.ids import new_uuid
 from corral.core.wire import forge_facts as wire
 from corral.core.wire.chats import Chat
 
-INTERVAL_S = 3.0  # between looks for changed tasks, while the ledger has work
-CONFIRM_INTERVAL_S = 600.0
-SILENT_AFTER_S = 20.0
-RETRY_INITIAL_S = 2.0
+INTERVAL_S: Final = 3.0  # between looks for changed tasks, while the ledger has work
+CONFIRM_INTERVAL_S: Final = 300.0
+SILENT_AFTER_S: Final = 20.0
+QUERY_TIMEOUT_S: Final = 600.0
+RETRY_INITIAL_S: Final = 2.0
 MESSAGE_PREFIX: Final = "forge-facts-"
 # The gateway makes this name the client's own. No person's message can have one.
 _CONVERSATION: Final = "forge-facts"
@@ -98,7 +99,7 @@ class ForgeWatch:
             if not asking.done():
                 await forge_facts.mark_silent(self._ledger, watched)
             with contextlib.suppress(TimeoutError):
-                report = await asyncio.wait_for(asking, CONFIRM_INTERVAL_S)
+                report = await asyncio.wait_for(asking, QUERY_TIMEOUT_S)
         finally:
             asking.cancel()
         if report is None:

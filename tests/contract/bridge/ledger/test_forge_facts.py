@@ -23,6 +23,8 @@ from corral.bridge.ledger.issue_tasks.states import State
 from corral.bridge.ledger.queue import unprompted
 from corral.core import codec
 from corral.core.wire import forge_facts as wire
+from corral.core.wire.costs import TaskCost
+from corral.core.wire.pulls import EventKind
 from corral.runner.follow import request_budget
 from corral.runner.follow.watches import poll_main, watcher
 from corral.runner.follow.watches.messages import StateRequest
@@ -31,10 +33,14 @@ from corral.runner.protocol.messages import decode_event
 from corral.runner.storage.spool import Spool
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE
+from tests.contract.bridge.ledger.test_issue_tasks import SETTINGS, backlog
+from tests.contract.bridge.ledger.test_pulls import Runner
+from tests.harness.bridge.peers import OneTask
 from tests.harness.clock import MovableClock
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, Response
 from tests.unit.runner.follow.test_follower import Following
 
+__all__ = ["backlog"]
 pytestmark = pytest.mark.suite("ci")
 PULLS = 4
 CARD = ports.Card("agent", "1.0", late_output=True, issue_processes=3)
@@ -257,7 +263,7 @@ async def test_quiet_tasks_cost_one_request_a_minute_and_an_absent_bridge_one_si
     forge.requests.clear()
     morning.signals = morning.queries = 0
     await morning.pass_minutes(10)
-    assert (morning.signals, morning.queries) == (0, 1)
+    assert (morning.signals, morning.queries) == (0, 2)
     numbers = [f"/issues/{number}" for number in forge.issues]
     assert sum(one.path.endswith(("/issues", *numbers)) for one in forge.requests) == 10
 
@@ -312,3 +318,38 @@ async def test_the_overview_of_pull_requests_has_the_issue_the_size_and_the_list
     assert await describe() == f"{about} It is ready."
     assert await describe(FollowUp.OPEN) == f"{about} It is being worked on."
     assert (await describe(reason="stopped")).endswith("pull request 1 is unfinished.")
+
+
+async def test_a_tasks_cost_has_its_pull_requests_follow_up_turns_and_no_others(
+    chat, backlog, monkeypatch
+):
+    def view(task):
+        total = TaskCost(task.submission.chat.task, 1_000_000)
+        return replace(plain(task), task_cost=total if task.submission.chat.pull else None)
+
+    async def read_cost():
+        task = IssueTask.of(await chat.ledger.fetchrow("TABLE bridge_issues"))
+        async with chat.ledger.connection() as connection:
+            [known] = await overview.read_facts(connection, [task])
+        return known.cost.amount
+
+    plain = OneTask.view
+    monkeypatch.setattr(OneTask, "view", view)
+    runner = Runner(chat)
+    runner.scripts = dict.fromkeys(("check", "review", "other"), "task 0 mended")
+    backlog.set_processes(3)
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await chat.wait_for_row("SELECT state = 'ended' FROM bridge_issues")
+    await runner.follow(await chat.ledger.fetchval("SELECT event_id FROM bridge_delegations"))
+    await runner.settle("check", number=101)
+    await runner.settle("review", number=101)
+    await runner.settle("merge", EventKind.ENDED, number=101)
+    await runner.request()
+    await runner.settle("other", number=7)
+    assert (runner.events, await read_cost()) == (["check", "review", "other"], 2.5)
+
+    await chat.ledger.execute("UPDATE bridge_task_costs SET issue = NULL WHERE pull IS NOT NULL")
+    assert await read_cost() == 0.5
+    await chat.ledger.execute("UPDATE bridge_issue_facts SET pull = 'p101'")  # as a report does
+    assert await read_cost() == 2.5

@@ -11,6 +11,7 @@ from corral.bridge import ports
 from corral.bridge.a2a import content
 from corral.bridge.a2a.queries import Queries
 from corral.bridge.chat import pull_texts
+from corral.bridge.issues.rows import format_size
 from corral.bridge.ledger.issue_tasks import forge_facts, overview, states
 from corral.bridge.ledger.issue_tasks.forge_facts import FollowUp
 from corral.bridge.ledger.issue_tasks.issues import IssueTaskState
@@ -113,8 +114,8 @@ def reword_entry(entry: pulls.Entry, follow_up: FollowUp, task: TaskFacts | None
     if entry.facts:
         pull = replace(entry.facts, place=entry.place)
         status = f"{_describe_state(entry.number, pull, follow_up, task)} {entry.remarks}"
-        if pull.additions is not None and pull.deletions is not None:
-            about.append(f"+{pull.additions} \N{MINUS SIGN}{pull.deletions}")
+        if size := format_size(pull):
+            about.append(size)
     return replace(entry, status=f"({', '.join(about)}) {status}" if about else status)
 
 

@@ -21,7 +21,7 @@ from corral.core.wire.issues import Obstacle
 from corral.core.wire.pulls import Lifecycle, PullFacts
 
 SQL: Final = load_sql("corral.bridge", "sql/forge_facts.sql")
-CONFIRMED_FOR: Final = timedelta(minutes=15)
+CONFIRMED_FOR: Final = timedelta(minutes=10)  # two of the bridge's queries
 SILENT: Final = "the agent has not responded"
 # After these, a task without a pull request is finished, whatever becomes of its issue.
 _NEEDS_NOBODY: Final = (
