@@ -44,6 +44,14 @@ LONG_CAUSE = """
 UPDATE bridge_delegations SET cause = 'The agent ended with an error. (the API key has expired)'
  WHERE reason = 'task_failed'
 """
+# The task of issue 1 gets a real job, and that of issue 17 a stopped one.
+GIVE_JOBS = """
+UPDATE bridge_delegations
+   SET origin = 'issue', issue = CASE ghost WHEN 'scout' THEN 'task-1' ELSE 'task-17' END,
+       reason = CASE ghost WHEN 'scout' THEN reason ELSE 'task_canceled' END,
+       canceled_by = CASE ghost WHEN 'echo' THEN '@bob:example.org' END
+ WHERE ghost = 'scout' AND reason = 'answered' OR event_id = '$31'
+"""
 
 
 class Stack:
@@ -181,6 +189,7 @@ def test_without_the_bridges_database_the_gateway_lists_the_requests(stack, tmp_
 
 def test_issue_tasks_have_the_states_of_the_list(stack, tmp_path):
     stack.on_ledger(lambda sql: add_backlog(sql, room_id="!ops:corral.test"))
+    stack.query(GIVE_JOBS)
     seen = visit(stack, "backlog", tmp_path)
     listed = json.loads(stack.shell.run("messages", "--origin=issue", "--json").stdout)["messages"]
     table = stack.shell.run("messages", "--origin=issue").stdout
@@ -190,10 +199,11 @@ def test_issue_tasks_have_the_states_of_the_list(stack, tmp_path):
         assert message["issue"]["text"] in line
     assert "the model's account has no credit" in seen["attention"]
     assert seen["link"] == f"{REPOSITORY}/pull/101"
-    assert "$1,234.50" in seen["cards"]["1"] or "$1234.50" in seen["cards"]["1"]
-    assert "stopped by @bob:example.org" in seen["cards"]["17"]
+    assert all(text in seen["cards"]["1"] for text in ("$1234.50", "Run started", "Review its"))
+    assert "It was stopped by @bob:example.org." in seen["cards"]["17"]
     assert "waits for its turn" in seen["cards"]["19"]
     assert "The operator must add credit" in seen["cards"]["22"]
-    assert "stopped by @bob" in stack.shell.run("trace", "#17", status=64).stderr
+    assert "waits for its turn" in stack.shell.run("trace", "#19", status=64).stderr
+    assert "now: ready (pull request 101 is ready)" in stack.shell.run("trace", "issue 1").stdout
     stack.shell.run("dismiss", "--all")
     assert stack.console.get("messages", attention=1)["total"] == 0
