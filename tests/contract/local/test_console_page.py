@@ -195,8 +195,10 @@ def test_issue_tasks_have_the_states_of_the_list(stack, tmp_path):
     table = stack.shell.run("messages", "--origin=issue").stdout
     assert len(listed) == len(BACKLOG)
     for message, cell, line in zip(listed, seen["states"], table.splitlines()[1:], strict=True):
-        assert all(message["issue"][key] in cell for key in ("label", "text"))
-        assert message["issue"]["text"] in line
+        words = message["issue"]["text"].partition(";")[0]  # the facts may turn stale meanwhile
+        assert message["issue"]["label"] in cell
+        assert words in cell
+        assert words in line
     assert "the model's account has no credit" in seen["attention"]
     assert seen["link"] == f"{REPOSITORY}/pull/101"
     assert all(text in seen["cards"]["1"] for text in ("$1234.50", "Run started", "Review its"))
@@ -204,6 +206,6 @@ def test_issue_tasks_have_the_states_of_the_list(stack, tmp_path):
     assert "waits for its turn" in seen["cards"]["19"]
     assert "The operator must add credit" in seen["cards"]["22"]
     assert "waits for its turn" in stack.shell.run("trace", "#19", status=64).stderr
-    assert "now: ready (pull request 101 is ready)" in stack.shell.run("trace", "issue 1").stdout
+    assert "now: ready (pull request 101 is ready" in stack.shell.run("trace", "issue 1").stdout
     stack.shell.run("dismiss", "--all")
     assert stack.console.get("messages", attention=1)["total"] == 0

@@ -25,7 +25,7 @@ _NAMES: Final = ("agent", "sender", "room", "room_name", "state", "reason")
 _REQUEST_STATES: Final[Mapping[str | None, State]] = {
     Reason.ANSWERED: State.ANSWERED,
     **dict.fromkeys(Obstacle, State.SKIPPED),
-    **dict.fromkeys((Ending.WITHDRAWN, Ending.EXPIRED), State.SKIPPED),
+    **dict.fromkeys((Ending.WITHDRAWN, Ending.EXPIRED, Ending.TAKEN), State.SKIPPED),
     **dict.fromkeys((Ending.STOPPED, Ending.DROPPED), State.CANCELLED),
 }
 
