@@ -71,7 +71,6 @@ def start_query(
         channels_folder = source.find_channel(request.session).directory.parent
         write = partial(write_comments, source.plan, source.git, comment_query, channels_folder)
         return ReportRun(write, issue_comments.CommentReport.encode, on_over)
-
     facts_query = forge_facts.decode_query(request.prompt.decode(errors="replace"))
     if facts_query and request.origin.conversations and source.follower:
         answer = partial(source.follower.open_watcher().answer, facts_query, request)
