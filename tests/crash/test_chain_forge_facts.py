@@ -40,7 +40,6 @@ async def test_each_change_reaches_the_ledger_and_no_chat_sees_a_signal(chain, r
     forge = chain.forge
     issue = forge.add_issue("Fix the cart", "It is empty.", WRITERS[0])
     await room.ask(f"!issue {issue}")
-    result = await room.final(f"Issue {issue}:")
     await wait_until("confirmed_at IS NOT NULL")
     forge.set_issue_state(issue, "closed")
     await wait_until("is_issue_closed")
@@ -51,7 +50,8 @@ async def test_each_change_reaches_the_ledger_and_no_chat_sees_a_signal(chain, r
     await chain.start(BRIDGE)
     await wait_until("NOT is_issue_closed")
 
-    await room.ask(OPEN, reply_to=result["event_id"])
+    result = "SELECT primary_event_id FROM bridge_delegations WHERE origin = 'issue'"
+    await room.ask(OPEN, reply_to=await chain.pool.fetchval(result))
     await wait_until("pull_lifecycle = 'open'")
     await room.ask("!pulls")
     overview = await room.final("Open pull requests")
