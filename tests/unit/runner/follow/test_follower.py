@@ -49,6 +49,7 @@ class Following:
         self.forge = forge
         self.clock = clock
         self.route = build_routes({"shop": plan_mock(forge)}, {"SHOP_TOKEN": forge.token})["shop"]
+        self.settings = {"follow": "fix"}
         self.homes = None
         self.heard = 0
         self.channel = Channel(folder, "conversation")
@@ -59,7 +60,7 @@ class Following:
         self.follower._tracker._store_progress(self.channel, ADDRESS, 0)
 
     def restart(self):
-        projects = {"shop": {"follow": "fix"}}
+        projects = {"shop": self.settings}
         plan = SimpleNamespace(projects=projects, forges={"shop": self.route}, late_output=True)
         spool = Spool("scout", "a2a", self.folder)
         self.follower = follower.Follower(("scout", "a2a"), plan, self.folder, self, spool, list)
