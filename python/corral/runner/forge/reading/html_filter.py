@@ -18,9 +18,9 @@ _TAG: Final = re.compile(
     re.IGNORECASE,
 )
 _PLAIN_NAME: Final = re.compile(r"[a-zA-Z0-9-]*+")
-_TARGET: Final = re.compile(
-    r"""\s(?:href|src)\s*=\s*(?:"[^"\s]*"|'[^'\s]*'|[^\s"'>]+)""", re.IGNORECASE
-)
+_ATTRIBUTE: Final = re.compile(r"""([^\s/=]++)(?:\s*+=\s*+("[^"]*+"|'[^']*+'|\S*+))?""")
+_TARGETS: Final = {"a": "href", **dict.fromkeys(("img", "video", "audio", "source"), "src")}
+LINK_END: Final = re.compile(r"\s*+</a\s*+>", re.IGNORECASE)
 _COMMENT_END: Final = re.compile(r"-->|(?<!<!)(?<!<!-)--!>")
 _NEVER: Final = re.compile(r"(?!)")
 
@@ -130,8 +130,19 @@ def _format_tag(tag: re.Match[str]) -> str:
     """Return a tag with its name and its link's target, and a mark in the place of the rest."""
     source = tag["name"] + tag["attributes"]
     name = _PLAIN_NAME.findall(tag["name"])[0]
-    target = _TARGET.search(source)
-    kept = target[0] if target else ""
-    rest = source.removeprefix(name).replace(kept, "", 1)
+    target = _find_target(tag)
+    kept = f" {target}" if target else ""
+    rest = source.removeprefix(name).replace(target, "", 1)
     mark = f" {OMISSION}" if rest.strip(" \t\r\n/") else ""
     return f"<{tag['slash']}{name}{kept}{mark}>"
+
+
+def _find_target(tag: re.Match[str]) -> str:
+    """Return the attribute with the target of a link or image. An empty link cannot be seen."""
+    name = tag["name"].lower()
+    if tag["slash"] or (name == "a" and LINK_END.match(tag.string, tag.end())):
+        return ""
+    for attribute in _ATTRIBUTE.finditer(tag["attributes"]):
+        if attribute[1].lower() == _TARGETS.get(name):
+            return attribute[0] if len((attribute[2] or "").split()) == 1 else ""
+    return ""

@@ -9,7 +9,7 @@ from collections import defaultdict
 from typing import Final, NamedTuple
 
 from corral.runner.forge.facts import Renderer
-from corral.runner.forge.reading.html_filter import DIALECTS, OMISSION, HtmlFilter
+from corral.runner.forge.reading.html_filter import DIALECTS, LINK_END, OMISSION, HtmlFilter
 from corral.runner.forge.reading.markdown_blocks import ATTRIBUTES, split_blocks
 
 # One joiner or variation selector after a visible character shapes emoji and some scripts.
@@ -47,6 +47,15 @@ _DEFINITION: Final = re.compile(
     re.DOTALL,
 )
 _FOOTNOTE: Final = re.compile(rf"{_MARKERS}\[(\^[^\[\]\s]++)\]:")
+_BLANK: Final = re.compile(
+    rf"(?:\s|{_INVISIBLE.pattern}|{re.escape(OMISSION)}"
+    r"|</?(?!img|video|audio)\w++(?: [^<>]*+)?>)*+",
+    re.IGNORECASE,
+)
+_ROW_START: Final = re.compile(rf"{_MARKERS}\|?")
+_CELL: Final = re.compile(r"(?!\s*+\Z)(?:\\\||[^|])*+\|?")
+_ALIGNMENT: Final = re.compile(r"\s*+:?-++:?\s*+\|?")
+_ROW: Final = re.compile(r"[^\r\n]++")
 _FENCE_INFO: Final = re.compile(r"[^`~]*+[`~]++[ \t]*+\S*+")
 
 
@@ -72,8 +81,8 @@ class _Bracket(NamedTuple):
 def remove_hidden(markdown: str, renderer: Renderer) -> str:
     """Return the Markdown with a mark in the place of whatever its rendered page hides.
 
-    That is HTML comments and some elements, invisible characters, links' titles and images'
-    alternative texts. All code and the targets of links stay.
+    That is HTML comments and some elements, invisible characters, links' titles, images'
+    alternative texts, empty links and tables' excess cells. Code and other links' targets stay.
     """
     parts = _split_parts(markdown)
     labels = {part.label for part in parts if part.label}
@@ -132,6 +141,8 @@ def _split_parts(markdown: str) -> list[_Part]:
     parts = []
     for block in split_blocks(markdown):
         text = "".join(block.lines)
+        if block.kind == "text" and "|" in text:
+            text = _cut_table(text)
         if block.kind == "fence" and (info := _FENCE_INFO.match(text)):
             line_end = text[len(text.rstrip("\r\n")) :]
             parts.append(_Part("code", info[0] + _mark(text[info.end() :], " ") + line_end))
@@ -140,6 +151,25 @@ def _split_parts(markdown: str) -> list[_Part]:
         else:
             parts.append(_Part(block.kind, text))
     return parts
+
+
+def _cut_table(text: str) -> str:
+    """Return a paragraph with a mark for the cells that a table's row has beyond its header's."""
+    columns = 0
+    previous: list[str] = []
+
+    def cut_row(row: re.Match[str]) -> str:
+        nonlocal columns, previous
+        start = _ROW_START.findall(row[0])[0]
+        cells = _CELL.findall(row[0], len(start))
+        if not columns and len(cells) == len(previous) and all(map(_ALIGNMENT.fullmatch, cells)):
+            columns = len(cells)
+        previous = cells
+        if columns and "".join(cells[columns:]).strip("| \t"):
+            return f"{start}{''.join(cells[:columns])} {OMISSION} |"
+        return row[0]
+
+    return _ROW.sub(cut_row, text)
 
 
 def _split_definitions(text: str) -> list[_Part]:
@@ -192,6 +222,8 @@ class _Scanner:
             self._shown.append(self._html.filter_text(self._text[self._position : token.start()]))
             self._position = token.end()
             if token.lastgroup == "tag" or (token.lastgroup == "comment" and self._skip(token)):
+                if end := LINK_END.match(self._text, self._position):  # the filter needs both
+                    self._position = end.end()
                 shown = self._filter_html(self._text[token.start() : self._position])
             else:
                 shown = self._html.filter_text(self._read_markdown(token))
@@ -233,12 +265,17 @@ class _Scanner:
     def _read_link_end(self) -> str:
         """Consume the end of a link or image, and return it without its title.
 
-        An image's alternative text is dropped too.
+        An image's alternative text is dropped too, and so is the target of an empty link.
         """
         index, start, _ = self._brackets.pop()
+        is_empty = self._is_empty_link(index)
         if inline := _LINK_END.match(self._text, self._position):
             self._position = inline.end()
-            end = f"]({inline['target']}{_mark(inline['title'], ' ')})"
+            target = _mark(inline["target"]) if is_empty else inline["target"]
+            end = f"]({target}{_mark(inline['title'], ' ')})"
+        elif is_empty and self._find_label(self._position):
+            self._position = self._text.index("]", self._position) + 1
+            end = f"]{OMISSION}"
         elif label := self._find_label(self._position):
             self._use_label(label)
             end = "]"
@@ -248,6 +285,11 @@ class _Scanner:
         if self._shown[index] == "![":
             self._shown[index + 1 :] = [_mark("".join(self._shown[index + 1 :]))]
         return end
+
+    def _is_empty_link(self, index: int) -> bool:
+        """Whether the shown piece at this index is a `[`, after which nothing can be seen."""
+        later = (self._shown[place] for place in range(index + 1, len(self._shown)))
+        return self._shown[index] == "[" and all(map(_BLANK.fullmatch, later))
 
     def _use_label(self, label: str) -> None:
         if not self._html.is_hiding:
