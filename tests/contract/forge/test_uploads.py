@@ -4,18 +4,22 @@ import html
 import json
 import re
 import uuid
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from corral.core.wire.issues import Assignment, Obstacle
 from corral.runner.forge.facts import Renderer
 from corral.runner.forge.reading import uploads
 from corral.runner.forge.reading.html_filter import OMISSION
 from corral.runner.forge.reading.visible_text import UNCLOSED, remove_hidden
+from corral.runner.issues.facts import find_obstacle
 from corral.runner.storage.directories import RETENTION_S
 from corral.runner.storage.uploads import Uploads
 from tests.contract.forge.test_forge_facts import GITHUB, GITLAB, gitea, on, server
 from tests.contract.forge.test_hand_overs import FORGEJO, NO_DESCRIPTION, add_pull, task
+from tests.contract.forge.test_issue_links import look
 from tests.harness.forge.gitea import GiteaRepository
 from tests.harness.forge.mocks import GitHubMock, Response
 from tests.harness.forge.uploads import MockUploads, attach, draw_png
@@ -139,6 +143,17 @@ def test_renaming_an_attachment_after_the_hand_over_is_an_edit(server, task, upl
     shown = task.show()
     assert NO_DESCRIPTION in shown
     assert "LATE" not in shown
+
+
+@on(GiteaRepository)
+def test_a_task_starts_although_its_digest_lacks_an_attachment(server, task, upload):
+    """Release 0.11's digests have none. The task then reads the issue without that file."""
+    assignment = Assignment(project="shop", repository="r", number=task.number)
+    assignment = replace(assignment, digest=look(server, task.number).digest)
+    upload("server.log", LOG)
+    assert find_obstacle(assignment, look(server, task.number), "") is None
+    server.edit_issue(task.number, "eve", body="Other work.")
+    assert find_obstacle(assignment, look(server, task.number), "") is Obstacle.CHANGED
 
 
 @on(GiteaRepository)

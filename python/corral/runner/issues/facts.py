@@ -15,7 +15,8 @@ class IssueFacts(NamedTuple):
 
     state: str = IssueState.UNKNOWN
     title: str = ""
-    digest: str = ""  # of its title and description
+    digest: str = ""  # of its title, description and attachments
+    original_digests: Sequence[str] = ()  # the same, without its latest attachments
     is_by_writer: bool = False
     labels: Sequence[str] = ()
     open_pulls: Mapping[str, PullLink] = {}  # by the branches that were asked about
@@ -38,7 +39,7 @@ def find_obstacle(assignment: Assignment, facts: IssueFacts, label: str) -> Obst
         return Obstacle.CLOSED
     if facts.closing_pull or (facts.open_pulls and not assignment.anyway):
         return Obstacle.HAS_PULL
-    if assignment.digest not in ("", facts.digest):
+    if assignment.digest not in ("", facts.digest, *facts.original_digests):
         return Obstacle.CHANGED
     if assignment.by_label:
         if not any(is_same_label(label, other) for other in facts.labels):

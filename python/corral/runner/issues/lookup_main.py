@@ -16,7 +16,7 @@ from corral.runner.forge.api.issue_links import IssueName, read_blockers
 from corral.runner.forge.child_messages import IssueQuery, serve_request
 from corral.runner.forge.facts import Issue
 from corral.runner.forge.reading import issue_times
-from corral.runner.forge.records.hand_overs import digest_issue
+from corral.runner.forge.records.hand_overs import digest_issue, map_originals
 from corral.runner.forge.statuses import fact_readers
 from corral.runner.issues.cycles import BlockerGraph
 from corral.runner.issues.facts import REFUSALS, IssueFacts
@@ -91,6 +91,7 @@ class _Lookup:
             state=IssueState.OPEN,
             title=title,
             digest=digest_issue(issue),
+            original_digests=list(map_originals(issue)),
             is_by_writer=is_by_writer,
             labels=issue.labels,
             open_pulls=await self._find_open_pulls(branches),

@@ -29,11 +29,14 @@ class HandOver(NamedTuple):
 
     def find_original(self, issue: Issue) -> Issue | None:
         """Return the issue without its later attachments, or None if it has changed otherwise."""
-        for count in range(len(issue.attachments) + 1):
-            original = issue._replace(attachments=issue.attachments[:count])
-            if digest_issue(original) == self.digest:
-                return original
-        return None
+        return map_originals(issue).get(self.digest)
+
+
+def map_originals(issue: Issue) -> dict[str, Issue]:
+    """Return the issue as it was before each attachment, and as it is now, by their digests."""
+    counts = range(len(issue.attachments) + 1)
+    originals = [issue._replace(attachments=issue.attachments[:count]) for count in counts]
+    return {digest_issue(original): original for original in originals}
 
 
 def digest_issue(issue: Issue) -> str:
