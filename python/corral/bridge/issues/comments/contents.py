@@ -30,7 +30,7 @@ _SENTENCES: Final[Mapping[State, str]] = {
     **dict.fromkeys((State.CAPPED, State.FAILED), _FAILED),
     State.UNKNOWN: "The task has ended, and its outcome is unknown.",
     State.NOT_STARTED: "The task did not start.",
-    State.SKIPPED: "The task did not start, because a pull request for this issue is open.",
+    State.SKIPPED: "The task did not start, because this issue has a pull request or another task.",
     **dict.fromkeys((State.STOPPED, State.DROPPED, State.UNFINISHED), _STOPPED),
     State.WITHDRAWN: "The task is withdrawn, because the label was removed.",
     State.ISSUE_CLOSED: "The task has ended, and this issue was closed.",
