@@ -6,18 +6,18 @@ from typing import Annotated, Final, Literal
 from pydantic import AfterValidator, Field
 
 from corral.core.flag import Flag
+from corral.runner.protocol.names import find_stem
 
-_FOLDER: Final = re.compile(r"\w+(\.\w+)*(?<!\.lock)", re.ASCII)
+_FOLDER: Final = re.compile(r"\w[\w-]*(\.[\w-]+)*(?<!\.lock)", re.ASCII)
 _RESERVED: Final = ("refs", "heads", "remotes", "tags", "origin", "upstream", "HEAD")
 
 
 def _check_prefix(prefix: str) -> str:
-    """A hyphen ends the part of a branch's name by which pushes are allowed, in every release."""
     folders = prefix.removesuffix("/").split("/")
     if not (prefix.endswith("/") and all(map(_FOLDER.fullmatch, folders))):
-        raise ValueError(
-            "must be like feature/ or bots/ai_1/: it ends with a slash, and has no hyphen or space"
-        )
+        raise ValueError("must be like feature/ or bots/ai-1/, and end with a slash")
+    if not find_stem(f"{prefix}abcdef01").startswith(prefix):
+        raise ValueError("must not have a part like /1a2b3c4d-, which begins a conversation's id")
     if folders[0] in _RESERVED:
         raise ValueError(f"must not begin with {folders[0]}/, which git would read as another ref")
     return prefix
@@ -28,7 +28,7 @@ BranchPrefix = Annotated[
     Field(
         max_length=100,
         description="What the name of each new branch begins with. It has letters, digits, `_`, "
-        "`.` and `/`, and ends with `/`.",
+        "`-`, `.` and `/`, and ends with `/`.",
         examples=["feature/"],
     ),
     AfterValidator(_check_prefix),

@@ -7,6 +7,7 @@ from typing import Any, Final
 from corral.core import codec
 from corral.core.ids import hex_id
 from corral.runner.follow.snapshots import Review, Snapshot, name_fields_of_0_10, parse_time_ms
+from corral.runner.protocol.names import decode_branch, encode_branch
 
 REOPENING_WAIT_MS: Final = 30 * 86_400_000  # a closed pull request is polled for this long
 RETENTION_MS: Final = 90 * 86_400_000  # a record that is not polled is deleted after this long
@@ -159,6 +160,7 @@ class PullRecord:
         stored = _write_fields(codec.to_json(self))
         known = [one for one in self.reported if one.partition(":")[0] in _KINDS_OF_0_10]
         return stored | {
+            "branch": encode_branch(self.branch),
             "address": self.address.to_json(),
             "reported": known,
             "also_reported": [one for one in self.reported if one not in known],
@@ -188,7 +190,7 @@ def parse_record(fields: Mapping[str, Any]) -> PullRecord:
     record = codec.convert(named, PullRecord)
     if fields.get("view") and record.read_ms - record.changed_ms > _QUIET_MAX_OF_0_10_MS:
         record = replace(record, skips_past=True)  # nobody expects a turn for it any more
-    return record
+    return replace(record, branch=decode_branch(record.branch))
 
 
 def _write_fields(fields: Mapping[str, Any]) -> dict[str, Any]:

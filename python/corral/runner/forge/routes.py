@@ -9,8 +9,9 @@ from collections.abc import Collection
 from typing import Final
 
 from corral.runner.protocol.forge_route import URL_VARIABLE, ForgeRoute
+from corral.runner.protocol.names import find_stem
 
-__all__ = ["URL_VARIABLE", "ForgeRoute"]
+__all__ = ["URL_VARIABLE", "ForgeRoute", "find_stem"]
 
 BRANCH_MAX_CHARS: Final = 200
 _INVALID_IN_BRANCH: Final = re.compile(r"[ ~^:?*\[\\]|\.\.|@\{|/[./]|[./]\Z")
@@ -21,15 +22,6 @@ def is_branch_name(name: str) -> bool:
     if not 0 < len(name) <= BRANCH_MAX_CHARS:
         return False
     return name.isprintable() and not _INVALID_IN_BRANCH.search(name)
-
-
-def find_stem(branch: str) -> str:
-    """Return a branch's *stem*, which is `corral/ID` for that branch and for `corral/ID-…`.
-
-    Each conversation has one stem, and the right to push is granted by stem. A project's
-    `branch_prefix` stands in place of `corral/`, and has no hyphen.
-    """
-    return branch.partition("-")[0]
 
 
 def owns_branch(stems: Collection[str], name: str) -> bool:

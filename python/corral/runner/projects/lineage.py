@@ -4,10 +4,10 @@ Its clones are named after its first conversation, so a hand-over changes no pat
 linked worktrees store absolute paths. One conversation at a time holds each clone.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from corral.runner.protocol.messages import PrepareRequest
-from corral.runner.protocol.names import BRANCH_PREFIX, session_id
+from corral.runner.protocol.names import BRANCH_PREFIX, decode_branch, encode_branch, session_id
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.storage.records import Record
@@ -57,13 +57,14 @@ class Lineage:
     def read_holding(self, project: str) -> Holding:
         """Without a record, the first conversation holds the clone."""
         stored = self._first.find_record(Record(records.name_holding(project), Holding))
-        return stored or Holding(self.id, name_branch(self._first))
+        if stored is None:
+            return Holding(self.id, name_branch(self._first))
+        return replace(stored, branch=decode_branch(stored.branch))
 
     def write_holding(self, project: str, holding: Holding) -> None:
         self._channel.create()  # and its parent
-        self._first.write_record(
-            Record(records.name_holding(project), Holding), holding, flush=True
-        )
+        stored = replace(holding, branch=encode_branch(holding.branch))
+        self._first.write_record(Record(records.name_holding(project), Holding), stored, flush=True)
 
     def read_merge[State](self, project: str, kind: type[State]) -> State:
         return self._first.read_record(Record(records.name_merge(project), kind))

@@ -19,6 +19,7 @@ PEOPLE_SUFFIX = ".people"  # beside an isolated agent's home, this folder has it
 # If this folder exists, it holds the reply socket alone. A sandbox mounts the folder, because a
 # restarted daemon makes a new socket.
 REPLY_FOLDER = "reply"
+_STEM = re.compile(r"(.+?/)([0-9a-f]{8})(?=-|\Z)")
 
 
 def is_name(text: str) -> bool:
@@ -37,20 +38,43 @@ def source_of(turn: str) -> str:
     return rest.partition(".")[0]
 
 
+def find_stem(branch: str) -> str:
+    """Return a branch's *stem*, which is `corral/ID` for that branch and for `corral/ID-…`.
+
+    Each conversation has one stem, and the right to push is granted by stem. A project's
+    `branch_prefix` stands in place of `corral/`.
+    """
+    match = _STEM.match(branch)
+    return match[0] if match else branch.partition("-")[0]
+
+
+def encode_branch(branch: str) -> str:
+    """Return a branch's name for a record. A hyphen of its prefix becomes `~`, which git forbids.
+
+    Release 0.11 ends a stem at the first hyphen, so `bug-fix/ID` would let it push `bug-…`.
+    """
+    stem = find_stem(branch)
+    return stem.replace("-", "~") + branch.removeprefix(stem)
+
+
+def decode_branch(stored: str) -> str:
+    return stored.replace("~", "-")
+
+
 def is_corrals_branch(name: str) -> bool:
     """Whether this is a conversation's branch, `corral/ID` or `corral/ID-…`, with any prefix.
 
     Under another prefix, an id has a letter, so that `release/20240101` is not taken for one.
     """
-    match = re.fullmatch(r"([^-]+/)([0-9a-f]{8})(-.*)?", name)
+    match = _STEM.match(name)
     return match is not None and (match[1] == BRANCH_PREFIX or not match[2].isdigit())
 
 
 def apply_prefix(branch: str, project: Mapping[str, Any]) -> str:
     """Return a conversation's branch as a project with these settings would name it."""
     prefix: str = project.get("branch_prefix") or BRANCH_PREFIX
-    stem, hyphen, suffix = branch.partition("-")
+    stem = find_stem(branch)
     ident = stem.rpartition("/")[2]
     if prefix != BRANCH_PREFIX and ident.isdigit():
         ident = "a" + ident[1:]
-    return prefix + ident + hyphen + suffix
+    return prefix + ident + branch.removeprefix(stem)

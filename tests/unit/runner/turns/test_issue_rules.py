@@ -149,7 +149,7 @@ async def test_a_prefix_gets_refused_work_past_a_server_that_wants_features(back
 @on_all
 async def test_pushed_branches_outlast_each_change_of_the_prefix(backlog, forge):
     branches = {}
-    for number, prefix in enumerate(["corral/", "feature/", "bots/ai_1/"], start=1):
+    for number, prefix in enumerate(["corral/", "feature/", "bots/ai-1/"], start=1):
         await backlog.restart(project={"branch_prefix": prefix})
         _, facts = await backlog.send(number, f"sh {OPEN}")
         await backlog.hear("pushed")

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from corral.core.files import sync_folder
+from corral.runner.protocol.names import decode_branch, encode_branch
 
 PULL_NUMBER: Final = re.compile(r"/([1-9][0-9]{0,8})\Z")  # in an entry's `url`
 READ_MAX_BYTES: Final = 1024 * 1024  # of the newest entries
@@ -56,8 +57,9 @@ def record_intent(journal: str | Path, *entries: Entry) -> None:
 
     Raises `OSError`, and then nothing may be sent.
     """
+    stored = [entry._replace(branch=encode_branch(entry.branch)) for entry in entries]
     # The first newline ends a line that a full disk has cut.
-    lines = "".join(f"\n{json.dumps(entry)}\n" for entry in entries).encode()
+    lines = "".join(f"\n{json.dumps(entry)}\n" for entry in stored).encode()
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     with os.fdopen(os.open(journal, flags, 0o600), "ab") as file:
         file.write(lines)
@@ -92,5 +94,6 @@ def read_entries(journal: str | Path, start: int = 0, end: int = 0) -> tuple[lis
     for line in lines.splitlines():
         with contextlib.suppress(ValueError, TypeError):
             step, *texts = json.loads(line)
-            entries.append(Entry(Step(step), *map(str, texts)))
+            entry = Entry(Step(step), *map(str, texts))
+            entries.append(entry._replace(branch=decode_branch(entry.branch)))
     return entries, start + len(lines) + len(newline)
