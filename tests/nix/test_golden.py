@@ -151,7 +151,7 @@ FULL = """{
         transcriber_timeout_s = 9; audio_max_s = 9;
         projects.p = { path = "/srv/p"; checkout = "shared"; }; default_project = "p";
         projects.q = { path = "/srv/q"; base_branch = "origin/main"; copy_ignored = [ ".env" ]; };
-        projects.p = { path = "/srv/p"; branch_prefix = "feature/"; };
+        projects.s = { path = "/srv/s"; branch_prefix = "bug-fix/"; };
         projects.r = { path = "/srv/r"; check = "npm ci && echo \\${CI}"; check_timeout_s = 60; };
         linked_files = "offer"; mcp_servers.m = { command = "m"; env_files.T = "token"; };
       };
@@ -219,7 +219,7 @@ def test_a_projects_check_reaches_the_daemon(full: dict[str, Any]) -> None:
     file = full["agents"]["a"]["sources_json"]
     projects = parse_sources(json.dumps(file)).sources["h"].runner.projects
     assert (projects["r"].check, projects["r"].check_timeout_s) == ("npm ci && echo ${CI}", 60)
-    assert (projects["p"].branch_prefix, projects["q"].branch_prefix) == ("feature/", "corral/")
+    assert (projects["s"].branch_prefix, projects["q"].branch_prefix) == ("bug-fix/", "corral/")
     assert (projects["q"].check, projects["q"].check_timeout_s) == ("", 1800)
 
 
