@@ -60,6 +60,7 @@ async def test_each_issue_gets_one_pull_request(lab, shop, alice):
         (crashpoints.ISSUE_COMMAND_WRITTEN, f"#1, {link} 4 99", "Summary for `shop`: 2 issues"),
         (crashpoints.ISSUE_COMMAND_COMMITTED, "1 3", "Summary for `shop`: 1 issue"),
     )
+    shop.shorten_waits()  # a summary waits for its pull requests to be read
     with contextlib.ExitStack() as stack:
         up = stack.enter_context(shop.shell.up(*shop.prepare_stub()))
         night = Night(alice, await accept_chat(alice), shop.base)
@@ -74,7 +75,7 @@ async def test_each_issue_gets_one_pull_request(lab, shop, alice):
 
         posts = night.list_posts()
         first, second = (post for post in posts if "Taken" in post)
-        assert "- #1 `Cart`\n- #2 `Prices`" in first
+        assert "- #1 `Cart` (with your instructions)\n- #2 `Prices`" in first
         assert "- #4: it is closed.\n- #99: there is no such issue." in first
         assert "- #3 `Tax`" in second
         assert "- #1: its [pull request " in second
