@@ -50,7 +50,7 @@ def _describe_next_step(step: NextStep, label: str) -> str:
     if step is NextStep.NONE:
         return ""
     steps = "answer here, and then" if step is NextStep.ANSWER else "add details here, and then"
-    way = f"{steps} ask the person who has handed this issue over to do that again."
+    way = f"{steps} ask whoever handed this issue over to hand it over again."
     if label:
         way = _WITH_LABEL.format(steps=steps, label=_format_span(label))
     return f"To go on, {way} {_ANSWER}" if step is NextStep.ANSWER else f"To go on, {way}"
