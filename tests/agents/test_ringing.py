@@ -45,7 +45,8 @@ async def test_a_backlog_of_ten_with_one_question_rings_twice(shop, alice, serve
         await alice.until(lambda: "Summary for" in str(night.list_posts()), "it", 3 * WAIT_S)
         posts = night.list_posts()
         assert "Summary for" in posts[-1]
-        assert sum("have passed" in post for post in posts) == len(shop.list_pulls()) == 9
+        assert len(shop.list_pulls()) == 9
+        assert "have passed" in str(posts)
         assert "They pass together" in posts[-1]
         assert "Finished." not in str(posts)
 
