@@ -6,6 +6,7 @@ from typing import Final
 
 from corral.bridge.chat.merge_order_texts import format_orders
 from corral.core.text import fit_code_span, join_paragraphs
+from corral.core.wire.costs import ESTIMATE_NOTE
 from corral.core.wire.pulls import Entry
 
 STOPPED: Final = (
@@ -60,7 +61,9 @@ def format_overview(entries: Sequence[Entry], left_out: int, silent: Sequence[st
         lines.append(f"- and {left_out} more")
     ages_s = [entry.age_s for entry in entries if entry.age_s is not None]
     age = f"These facts are at most {_format_age(max(ages_s))} old." if ages_s else ""
-    return join_paragraphs("\n".join(lines), *format_orders(entries), age, silence)
+    has_estimate = any(ESTIMATE_NOTE in entry.status for entry in entries)
+    notes = f"{age} Costs are estimates in USD.".lstrip() if has_estimate else age
+    return join_paragraphs("\n".join(lines), *format_orders(entries), notes, silence)
 
 
 def _format_entry(entry: Entry) -> str:
@@ -70,7 +73,7 @@ def _format_entry(entry: Entry) -> str:
     words = [f"- {name}"]
     if title := fit_code_span(" ".join(entry.title.split())).strip():
         words.append(f"`{title}`")
-    words += entry.status.split()
+    words += entry.status.replace(ESTIMATE_NOTE, "").split()
     if entry.needs_person:
         words.append("**Waits for you.**")
     if entry.age_s is None:

@@ -86,12 +86,21 @@ def format_list(
     notes = [counted and f"{counted}.", rows.explain_staleness(listed, now)]
     notes.append(rows.ESTIMATES if cost and cost.amount else "")
     head = f"{_name_projects(issues)}: {total}"
-    return join_paragraphs(head, *paragraphs, " ".join(filter(None, notes)))
+    return join_paragraphs(head, *paragraphs, " ".join(filter(None, notes)), _offer_answer(issues))
 
 
 def format_summary(issues: Sequence[Issue], now: datetime) -> str:
     """Return the list for one backlog's issues."""
     return f"Summary for {format_list(issues, {}, now)}"
+
+
+def _offer_answer(issues: Sequence[Issue]) -> str:
+    """A reply to the list itself reaches no task."""
+    numbers = [issue.current.task.number for issue in issues if issue.status.state is State.ASKS]
+    if not numbers:
+        return ""
+    start = "To answer," if len(numbers) == 1 else "To answer one, such as the first,"
+    return f"{start} send `!issues {numbers[0]}` and reply to that."
 
 
 def _name_projects(issues: Sequence[Issue]) -> str:
@@ -102,7 +111,7 @@ def _name_projects(issues: Sequence[Issue]) -> str:
 
 
 def _choose_label(issues: Sequence[Issue], names: Mapping[str, str]) -> _Label:
-    """Name an issue by its number, with its project and agent if the list has several."""
+    """Return what follows an issue's number: its project and agent, if the list has several."""
     tasks = [issue.current.task for issue in issues]
     has_projects = len({task.repository for task in tasks}) > 1
     has_agents = bool(names) and len({task.ghost for task in tasks}) > 1
@@ -110,7 +119,7 @@ def _choose_label(issues: Sequence[Issue], names: Mapping[str, str]) -> _Label:
     def label(task: IssueTask) -> str:
         project = f" in {rows.quote(task.project, _NAME_MAX_CHARS)}" if has_projects else ""
         agent = f" ({names.get(task.ghost, task.ghost)})" if has_agents else ""
-        return f"{task.number}{project}{agent}"
+        return f"{project}{agent}"
 
     return label
 
@@ -127,10 +136,10 @@ def _format_section(
         ]
     paragraphs = []
     for group in groups:
-        units = [[issue] for issue in group] if shows_all else _gather_alike(group)
+        units = [[issue] for issue in group] if shows_all else _gather_alike(group, label)
         lines = [_format_heading(section, group)]
         lines += (_format_row(unit, label) for unit in units[: max(rows_max, 0)])
-        lines += _list_rest(itertools.chain(*units[max(rows_max, 0) :]), shows_all=shows_all)
+        lines += _list_rest(itertools.chain(*units[max(rows_max, 0) :]), label, shows_all=shows_all)
         paragraphs.append("\n- ".join(lines))
         rows_max -= len(units)
     return paragraphs
@@ -168,12 +177,12 @@ def _format_heading(section: Section, group: Sequence[Issue]) -> str:
     return f"{heading}. They merge cleanly in this order{caveat}"
 
 
-def _gather_alike(issues: Sequence[Issue]) -> list[list[Issue]]:
+def _gather_alike(issues: Sequence[Issue], label: _Label) -> list[list[Issue]]:
     """Return the issues of each row. A long queue comes last, so that it hides nothing."""
-    waiting: dict[str, list[Issue]] = {}
+    waiting: dict[tuple[str, str], list[Issue]] = {}
     for issue in issues:
         if issue.current.task.state == IssueTaskState.WAITING:
-            waiting.setdefault(issue.status.words, []).append(issue)
+            waiting.setdefault((label(issue.current.task), issue.status.words), []).append(issue)
     shared = [alike for alike in waiting.values() if len(alike) > _ALIKE_MAX]
     gathered = {issue.current.task.task_id for alike in shared for issue in alike}
     return [[issue] for issue in issues if issue.current.task.task_id not in gathered] + shared
@@ -182,8 +191,8 @@ def _gather_alike(issues: Sequence[Issue]) -> list[list[Issue]]:
 def _format_row(unit: Sequence[Issue], label: _Label) -> str:
     issue = unit[0]
     if len(unit) > 1:
-        numbers = [one.current.task.number for one in unit]
-        return f"{_join_numbers(numbers, _ROW_NUMBERS_MAX)}: {issue.status.words}"
+        numbers = _join_numbers([one.current.task.number for one in unit], _ROW_NUMBERS_MAX)
+        return f"{numbers}{label(issue.current.task)}: {issue.status.words}"
     facts, state = issue.current, issue.status.state
     words = rows.link_pull(facts, issue.status.words.removesuffix(" is ready"))
     if line := rows.quote_line(facts, issue.status, _LINE_MAX_CHARS):
@@ -193,15 +202,17 @@ def _format_row(unit: Sequence[Issue], label: _Label) -> str:
         words += f", {size}"
     elif state is State.CAPPED and facts.cost:
         words += f" (spent: {rows.format_cost(facts.cost)})"
-    name = f"{label(facts.task)} {rows.quote_title(facts, _TITLE_MAX_CHARS)}".rstrip()
+    title = rows.quote_title(facts, _TITLE_MAX_CHARS)
+    name = f"{facts.task.number}{label(facts.task)} {title}".rstrip()
     return f"{name}: {words}{' (stale)' if facts.forge.staleness else ''}"
 
 
-def _list_rest(issues: Iterable[Issue], *, shows_all: bool) -> list[str]:
+def _list_rest(issues: Iterable[Issue], label: _Label, *, shows_all: bool) -> list[str]:
     """Return the rows that name the issues for which there is no room."""
     numbers: dict[str, list[int]] = {}
     for issue in issues:
         words = _FINISHED.get(issue.status.state, "more")
+        words += label(issue.current.task) if shows_all else ""
         numbers.setdefault(words, []).append(issue.current.task.number)
     if shows_all:
         return [

@@ -65,8 +65,10 @@ UPDATE bridge_issues SET has_background_work = task_id = ANY ($2::text[])
  WHERE task_id = ANY ($1::text[]) AND has_background_work <> (task_id = ANY ($2::text[]));
 
 -- name: close
--- A summary has dealt with the tasks $1, and those in $2 need no other.
-UPDATE bridge_issues SET summaries = summaries + 1, idle_since = NULL, summarised = task_id = ANY ($2::text[])
+-- A summary has dealt with the tasks $1, and those in $2 need no other. Nobody asks for their work again.
+UPDATE bridge_issues
+   SET summaries = summaries + 1, idle_since = NULL, summarised = task_id = ANY ($2::text[]),
+       has_background_work = has_background_work AND task_id <> ALL ($2::text[])
  WHERE task_id = ANY ($1::text[]);
 
 -- name: record_answer
@@ -79,10 +81,11 @@ UPDATE bridge_delegations SET rings = true WHERE job_id = $1 AND NOT rings;
 
 -- name: read_ringing
 -- Whether the result of job $1 is a stated question, and whether a summary will list its task.
--- The reasons $2 bring none.
+-- The reasons $2 bring none. A second one waits for background work, which may never end.
 SELECT d.rings AND d.issue IS NOT NULL AS asks,
        EXISTS (SELECT FROM bridge_issues AS i LEFT JOIN bridge_issue_facts AS f USING (task_id)
                 WHERE NOT i.summarised AND i.ghost = d.ghost AND (i.task_id = d.issue OR f.pull = d.pull)
-                  AND CASE i.state WHEN 'ended' THEN i.reason <> ALL ($2::text[]) ELSE i.summaries = 0 END)
+                  AND CASE i.state WHEN 'ended' THEN i.reason <> ALL ($2::text[]) ELSE i.summaries = 0 END
+                  AND NOT (i.summaries > 0 AND i.has_background_work AND i.pull_number IS NULL AND i.outcome IS NULL))
            AS awaits_summary
   FROM bridge_delegations AS d WHERE job_id = $1;

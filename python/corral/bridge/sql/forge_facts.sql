@@ -20,11 +20,13 @@ SELECT task_id, f.is_issue_closed AND i.state = 'ended' AS is_issue_closed, f.st
 
 -- name: list_watched
 -- The tasks of agent $1 whose facts can still change, the newest first. An issue's state matters once
--- its task has ended for none of the reasons $2, and until a pull request for it is merged.
+-- its task has ended for none of the reasons $2, and until a pull request for it is merged, or for as
+-- long as the task's own is open.
 SELECT * FROM (
     SELECT i.task_id, i.seq, i.project, i.repository, i.owner, i.number, i.pull_number, i.ended_at, is_merged,
            i.state = 'ended' AND (i.reason <> ALL ($2::text[]) OR i.pull_number IS NOT NULL)
-           AND NOT bool_or(is_merged) OVER (PARTITION BY i.repository, i.number ORDER BY i.seq DESC)
+           AND (f.pull_lifecycle IS NOT DISTINCT FROM 'open'
+                OR NOT bool_or(is_merged) OVER (PARTITION BY i.repository, i.number ORDER BY i.seq DESC))
                AS watches_issue
       FROM bridge_issues AS i LEFT JOIN bridge_issue_facts AS f USING (task_id),
            LATERAL (SELECT (f.pull_lifecycle = 'merged' AND f.pull_number = i.pull_number) IS TRUE) AS m (is_merged)

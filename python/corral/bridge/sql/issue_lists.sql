@@ -18,9 +18,10 @@ SELECT i.task_id, t.cost, t.has_unpriced, t.is_guess
  WHERE i.task_id = ANY ($1::text[]) AND t.cost IS NOT NULL;
 
 -- name: before_guest
--- Those of the tasks $1 whose direct chat has got a guest since.
+-- Those of the tasks $1 whose direct chat has got a guest since. A moved task's summary goes to its first.
 WITH guests AS MATERIALIZED (SELECT room_id, ghost, created_at FROM bridge_room_notices WHERE kind = 'guest')
-SELECT task_id FROM bridge_issues JOIN guests USING (room_id, ghost)
+SELECT task_id FROM bridge_issues AS i JOIN guests AS g
+    ON (g.room_id, g.ghost) IN ((i.room_id, i.ghost), (coalesce(i.first_room_id, i.room_id), i.moved_from))
  WHERE task_id = ANY ($1::text[]) AND created_at > accepted_at;
 
 -- name: list

@@ -13,6 +13,7 @@ TASK_COST_FIELD: Final = "corral_task_cost"  # of an outbox entry
 TASK_COST_KEY: Final = "urn:corral:a2a:task-cost:1"  # in an A2A task's metadata
 TASK_MAX_CHARS: Final = 256
 MICROS_MAX: Final = 10**15
+ESTIMATE_NOTE: Final = " (an estimate in USD)"  # after an amount in a runner's text
 _Micros = Annotated[int, lambda value: read_number(value, MICROS_MAX)]
 
 

@@ -1,6 +1,6 @@
 """Word a cost for a chat. No I/O."""
 
-from corral.core.wire.costs import format_cost
+from corral.core.wire.costs import ESTIMATE_NOTE, format_cost
 
 
 def format_estimate(amount: float, *, has_unpriced: bool = False, is_guess: bool = False) -> str:
@@ -10,4 +10,4 @@ def format_estimate(amount: float, *, has_unpriced: bool = False, is_guess: bool
         return f"{text} (its model has no price)"
     if is_guess:
         return f"{text} (a guess in USD, because some calls have no known price)"
-    return f"{text} (an estimate in USD)"
+    return f"{text}{ESTIMATE_NOTE}"

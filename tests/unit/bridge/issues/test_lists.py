@@ -5,11 +5,15 @@ from dataclasses import replace
 
 import pytest
 
+from corral.bridge.chat import pull_texts
+from corral.bridge.intake.notices.pull_overview import reword_entry
 from corral.bridge.issues import details, lists
 from corral.bridge.issues.arguments import parse_selection
+from corral.bridge.ledger.issue_tasks.forge_facts import FollowUp
 from corral.bridge.ledger.issue_tasks.overview import group_issues
 from corral.bridge.matrix import messages
-from corral.core.wire.pulls import Checks, Lifecycle, OrderResult, Place, Standing
+from corral.core.wire.pulls import Checks, Entry, Lifecycle, OrderResult, Place, Standing
+from corral.runner.spending.texts import format_estimate
 from tests.harness.bridge.issue_facts import LATER, NOW, make_facts, make_pull
 
 NAMES = {"scout": "Scout", "cody": "Cody"}
@@ -57,12 +61,16 @@ def test_the_list_says_what_to_answer_and_what_to_merge():
             "- 12 `Rounding`: [pull request 31](https://forge.test/31), +18 \N{MINUS SIGN}3"
         ),
         "**Unchecked**\n- 20: pull request 120 is unchecked (stale)",
-        "**Later**\n- 14 `Tax rates`: pull request 32 conflicts with 31\n- 21: waits for issue 14",
+        (
+            "**Later**\n- 14 `Tax rates`: pull request 32 conflicts with pull request 31\n"
+            "- 21: waits for issue 14"
+        ),
         '**No change needed**\n- 16 `Crash`: "`It was fixed in May.`"',
         (
             "1 merged. Stale facts may be outdated, because it is down. "
             "The oldest was read 3 hours ago. Costs are estimates."
         ),
+        "To answer, send `!issues 15` and reply to that.",
     ]
 
 
@@ -94,6 +102,33 @@ def test_an_issue_has_one_row_and_the_cost_of_all_its_attempts():
     for words in ("Checks: passed", "Agent: Cody", "turns: $2.00", "all attempts: $3.00"):
         assert words in text
     assert "stopped by `@ann:x` (`Small`, $1.00)" in text
+
+
+def test_a_shared_row_names_its_project():
+    facts = [
+        make_facts(n, task_id=f"{name}{n}", project=name, repository=name, state="waiting")
+        for name in ("shop", "api")
+        for n in (1, 2, 3, 4)
+    ]
+    assert show(*facts).endswith(
+        "- 1, 2, 3, 4 in `shop`: waits for its turn\n- 1, 2, 3, 4 in `api`: waits for its turn"
+    )
+
+
+def test_the_overview_of_pull_requests_agrees_with_the_list():
+    clash = replace(PLACE, standing=Standing.CONFLICTS, conflicts_with=(31,))
+    remarks = f"Cost so far: {format_estimate(1)}."
+    entries = [
+        Entry("p", number, "", "", "", True, 1, place, make_pull(), remarks)
+        for number, place in {31: PLACE, 32: clash}.items()
+    ]
+    reworded = [reword_entry(entry, FollowUp.NONE, None) for entry in entries]
+    text = pull_texts.format_overview(reworded, 0, [])
+    assert text.splitlines()[1:3] == [
+        "- #31 It is ready. Cost so far: $1.00. **Waits for you.**",
+        "- #32 It conflicts with pull request 31. Cost so far: $1.00.",
+    ]
+    assert text.count("estimate") == 1
 
 
 def test_the_same_number_in_two_repositories_is_two_issues():

@@ -74,9 +74,9 @@ CASES = [
     (pull(has_conflict=True), "conflict", "its base"),
     (pull(has_requested_changes=True), "changes_requested", "requested change"),
     (pull(is_draft=True), "draft", "a draft"),
-    (placed(Standing.CONFLICTS, order=(31,), conflicts_with=(31, 40)), "clash", "with 31"),
-    (placed(Standing.BREAKS, breaks_with=(31,)), "clash", "the check together with 31"),
-    (placed(Standing.AWAITS_PARENT, parent=31), "stacked", "waits for 31"),
+    (placed(Standing.CONFLICTS, order=(31,), conflicts_with=(31, 40)), "clash", "request 31"),
+    (placed(Standing.BREAKS, breaks_with=(31,)), "clash", "together with pull request 31"),
+    (placed(Standing.AWAITS_PARENT, parent=31), "stacked", "waits for pull request 31"),
     (pull(lifecycle=Lifecycle.MERGED) | CLOSED | {"reason": "task_cap"}, "merged", "is merged"),
     (pull(lifecycle=Lifecycle.CLOSED), "rejected", "without a merge"),
 ]

@@ -15,7 +15,7 @@ from corral.bridge.issues.rows import format_size
 from corral.bridge.ledger.issue_tasks import forge_facts, overview, states
 from corral.bridge.ledger.issue_tasks.forge_facts import FollowUp
 from corral.bridge.ledger.issue_tasks.issues import IssueTaskState
-from corral.bridge.ledger.issue_tasks.states import TaskFacts
+from corral.bridge.ledger.issue_tasks.states import Section, Status, TaskFacts
 from corral.bridge.ledger.late_tasks.pull_events import SQL
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.chats import describe_room
@@ -105,7 +105,8 @@ class PullOverview:
 def reword_entry(entry: pulls.Entry, follow_up: FollowUp, task: TaskFacts | None) -> pulls.Entry:
     """Give an entry its issue, its size and the words of `!issues`.
 
-    One with an open turn waits for the person only while that turn asks a question.
+    One with an open turn waits for the person only while that turn asks a question, and one
+    that `!issues` puts off until later does not.
     """
     if follow_up is not FollowUp.NONE:
         entry = replace(entry, needs_person=follow_up is FollowUp.ASKS)
@@ -113,22 +114,27 @@ def reword_entry(entry: pulls.Entry, follow_up: FollowUp, task: TaskFacts | None
     status = entry.status
     if entry.facts:
         pull = replace(entry.facts, place=entry.place)
-        status = f"{_describe_state(entry.number, pull, follow_up, task)} {entry.remarks}"
+        name = f"pull request {entry.number}"
+        state, words = _judge_entry(name, pull, follow_up, task)
+        status = f"{_make_sentence(name, words)} {entry.remarks}"
+        if state.section is Section.LATER:
+            entry = replace(entry, needs_person=False)
         if size := format_size(pull):
             about.append(size)
     return replace(entry, status=f"({', '.join(about)}) {status}" if about else status)
 
 
-def _describe_state(
-    number: int, pull: pulls.PullFacts, follow_up: FollowUp, task: TaskFacts | None
-) -> str:
-    name = f"pull request {number}"
+def _judge_entry(
+    name: str, pull: pulls.PullFacts, follow_up: FollowUp, task: TaskFacts | None
+) -> Status:
     if task and task.task.state == IssueTaskState.ENDED and not task.job:
         follow_up = task.forge.follow_up if follow_up is FollowUp.NONE else follow_up
         forge = replace(task.forge, pull=pull, follow_up=follow_up)
-        words = states.judge(replace(task, forge=forge), datetime.now(UTC)).words
-    else:
-        words = states.judge_pull(name, pull, follow_up).words
+        return states.judge(replace(task, forge=forge), datetime.now(UTC))
+    return states.judge_pull(name, pull, follow_up)
+
+
+def _make_sentence(name: str, words: str) -> str:
     if words.startswith(name):
         return f"It{words.removeprefix(name)}."
     return f"{words[:1].upper()}{words[1:]}."

@@ -4,7 +4,7 @@
 title, no text of the agent, no cost and no person's name.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum, auto
@@ -297,12 +297,13 @@ def _find_clash(place: Place | None) -> Status | None:
     match place:
         case Place(standing=Standing.CONFLICTS):
             before = [number for number in place.conflicts_with if number in place.order]
-            return Status(State.CLASH, f"conflicts with {_join(before) or 'the older ones'}")
+            return Status(State.CLASH, f"conflicts with {_name_pulls(before) or 'the older ones'}")
         case Place(standing=Standing.BREAKS):
-            others = _join(list(place.breaks_with)) or "its base"
+            others = _name_pulls(place.breaks_with) or "its base"
             return Status(State.CLASH, f"fails the check together with {others}")
         case Place(standing=Standing.AWAITS_PARENT):
-            return Status(State.STACKED, f"waits for {place.parent}, on which it is stacked")
+            parent = _name_pulls([place.parent])
+            return Status(State.STACKED, f"waits for {parent}, on which it is stacked")
     return None
 
 
@@ -320,7 +321,11 @@ def _weigh_proof(pull: PullFacts) -> Status:
     return Status(State.READY, "is ready")
 
 
-def _join(numbers: list[int]) -> str:
-    listed = ", ".join(map(str, numbers[:_NUMBERS_MAX]))
+def _name_pulls(numbers: Sequence[int]) -> str:
+    """A bare number in a list is an issue's."""
+    if not numbers:
+        return ""
+    noun = "pull requests" if len(numbers) > 1 else "pull request"
+    listed = f"{noun} {', '.join(map(str, numbers[:_NUMBERS_MAX]))}"
     more = len(numbers) - _NUMBERS_MAX
     return f"{listed} and {more} more" if more > 0 else listed
