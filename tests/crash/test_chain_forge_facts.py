@@ -17,7 +17,7 @@ __all__ = ["room"]
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 OPEN = (
     "sh echo one >cart && git add cart && git commit -qm Cart && git push -q origin HEAD"
-    " && $COWBOY pr open --title Cart --body Fixed"
+    " && $COWBOY pr open --title Cart --body Fixed #"  # the quoted message follows
 )
 
 
