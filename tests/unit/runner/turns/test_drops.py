@@ -36,7 +36,7 @@ async def ask(backlog, *versions):
 async def work(backlog, script):
     """Run the task, and return its clone."""
     await backlog.send(1, f"sh {script}", session=SESSION)
-    (clone,) = backlog.shop.home.parent.glob("**/checkouts-*/*/shop-*-????????????")
+    (clone,) = backlog.runner.channels.glob("checkouts-*/*/shop-*-????????????")
     return Path(os.path.realpath(clone))
 
 

@@ -11,6 +11,7 @@ from corral.local.servers.wait import until_true
 from corral.runner.forge.conversations import read_home
 from corral.runner.forge.reporting import lookups, pull_search
 from corral.runner.issues import tasks
+from corral.runner.issues.facts import IssueFacts
 from corral.runner.projects.lineage import name_branch
 from corral.runner.protocol.messages import QUESTIONS_OPEN
 from corral.runner.protocol.names import session_id
@@ -280,14 +281,14 @@ def describe_task(monkeypatch):
     """Return the fields of a task's start in a project whose forge has no objection."""
 
     async def find_nothing(*_):
-        return None
+        return IssueFacts()
 
     def describe(number):
         assignment = Assignment(project="shop", repository="r", number=number, starts=True)
         chat = Origin("direct", one_off=True, issue=assignment)
         return {"session": f"issue {number}", "chat": chat.encode().encode()}
 
-    monkeypatch.setattr(tasks.IssueTasks, "_find_obstacle", find_nothing)
+    monkeypatch.setattr(tasks.IssueTasks, "_look_again", find_nothing)
     return describe
 
 
