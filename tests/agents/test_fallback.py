@@ -95,6 +95,7 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
         script = " NEXT ".join(steps) + " THEN{{Done.}} REVIEW{{allow}} RESUME"
         write(lab.root / f"model/issue-{number}", script)
     shop.extend_module(crashpoints, TRAP.format(folder=lab.home))
+    shop.shorten_waits()  # a summary waits for its pull requests to be read
     configure(lab)
     limit = lab.root / "model/anthropic-limit"
     traps = [lab.home / point for point in (points.ISSUE_MOVE_WRITTEN, points.ISSUE_MOVED)]
