@@ -115,7 +115,7 @@ async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop
             await alice.until(lambda trap=trap: not trap.exists(), trap.name, WAIT_S)
             kill_everything(up.pid)
             up = stack.enter_context(shop.shell.up(f"--dir={shop.base}"))
-        summary = "Summary for `shop`: 2 issues"
+        summary = "Summary for `store`: 2 issues"  # the fallback's project
         await alice.until(lambda: summary in str(night.list_posts()), summary, 2 * WAIT_S)
 
         limit.unlink()
