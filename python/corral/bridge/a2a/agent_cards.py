@@ -7,6 +7,7 @@ from typing import Final
 from corral.bridge import ports
 
 TIMEOUT_S: Final = 2.0  # all rooms wait meanwhile
+RETRY_S: Final = 0.5
 
 
 class AgentCards:
@@ -23,6 +24,14 @@ class AgentCards:
                 if isinstance(card, ports.Card):
                     self._known[ghost] = card
         return self._known.get(ghost)
+
+    async def wait_for(self, ghost: str) -> ports.Card:
+        """Return the agent's card. If none was ever found, wait until the agent is online."""
+        card = await self.find(ghost)
+        while card is None:
+            await asyncio.sleep(RETRY_S)
+            card = await self.find(ghost)
+        return card
 
     async def uses_table(self, ghost: str) -> bool:
         """Whether the agent is known to have no commands but Corral's. A script may have any."""

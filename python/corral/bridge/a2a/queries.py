@@ -15,7 +15,7 @@ from corral.bridge.a2a.agent_cards import AgentCards
 from corral.bridge.ledger import background
 from corral.bridge.ledger.background import Conversation
 from corral.bridge.ledger.database import Ledger
-from corral.core.ids import hex_id
+from corral.core.ids import hex_id, new_uuid
 from corral.core.wire import work
 from corral.core.wire.chats import CONVERSATIONS_MAX, Chat
 from corral.core.wire.work import Action, Entry, Query
@@ -101,15 +101,9 @@ class Queries:
         ghost = conversations[0].ghost
         context_ids = tuple(conversation.context_id for conversation in conversations)
         text = query.encode()
-        submission = ports.Submission(
-            agent=ghost,
-            message_id=hex_id("corral.bridge.work-query/1", name, ghost, text, *context_ids),
-            context_id=None,
-            task_id=None,
-            text=text,
-            user=sender,
-            chat=Chat(steer=True, conversations=context_ids, task=task),
-        )
+        message_id = hex_id("corral.bridge.work-query/1", name, ghost, text, *context_ids)
+        chat = Chat(steer=True, conversations=context_ids, task=task)
+        submission = build_query(ghost, sender, text, chat, message_id=message_id)
         timeout_s = LIST_TIMEOUT_S if query.action is Action.LIST else STOP_TIMEOUT_S
         try:
             async with asyncio.timeout(timeout_s):
@@ -145,9 +139,40 @@ class Queries:
             delay_s = min(delay_s * 2, POLL_MAX_S)
 
 
+def build_query(
+    ghost: str,
+    user: str,
+    text: str,
+    chat: Chat,
+    *,
+    message_id: str = "",
+    context_id: str | None = None,
+) -> ports.Submission:
+    """Return a query's message. It gets a new id by default, as a repeat gets the old report."""
+    return ports.Submission(
+        agent=ghost,
+        message_id=message_id or new_uuid(),
+        context_id=context_id,
+        task_id=None,
+        text=text,
+        user=user,
+        chat=chat,
+    )
+
+
+def read_reply(view: ports.TaskView | None) -> str:
+    """Return the text of a query's reply, or nothing if the query was not completed."""
+    if view is None or view.state is not ports.TaskState.COMPLETED:
+        return ""
+    return content.compose_reply(view.text, view.artifacts)[0]
+
+
+def is_declined(view: ports.TaskView) -> bool:
+    """Whether the runner does not know the query."""
+    return view.state is ports.TaskState.REJECTED or view.notice == "approval_expired"
+
+
 def _read_report(view: ports.TaskView) -> list[Entry] | None:
     if view.state is ports.TaskState.COMPLETED:
-        text, _ = content.compose_reply(view.text, view.artifacts)
-        return work.decode_report(text)
-    is_declined = view.state is ports.TaskState.REJECTED or view.notice == "approval_expired"
-    return [] if is_declined else None  # a runner that declines knows of no such work
+        return work.decode_report(read_reply(view))
+    return [] if is_declined(view) else None  # a runner that declines knows of no such work

@@ -11,21 +11,21 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 from corral.bridge import crashpoints, ids, ports
-from corral.bridge.a2a.queries import Queries
+from corral.bridge.a2a.queries import Queries, build_query, read_reply
 from corral.bridge.chat import issue_replies
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch
 from corral.bridge.domain import Reason
 from corral.bridge.issues.acceptance import Acceptor
 from corral.bridge.issues.arguments import Arguments, parse_command
-from corral.bridge.issues.looks import IssueLooks, read_report
+from corral.bridge.issues.looks import IssueLooks
 from corral.bridge.issues.placement import Placement, place_issues
 from corral.bridge.ledger.issue_tasks import blockers
 from corral.bridge.ledger.issue_tasks.issue_commands import SQL
 from corral.bridge.ledger.issue_tasks.issues import IssueRequest
 from corral.bridge.ledger.queue import unprompted
 from corral.bridge.limits import Policy
-from corral.bridge.matrix.chats import describe_room, identify_place
+from corral.bridge.matrix.chats import describe_query
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.matrix.homes import list_same_home
 from corral.core.crashpoints import crashpoint
@@ -111,22 +111,13 @@ class IssueCommand:
         ghost = row["ghost"]
         if ghost not in self.names:
             return issue_replies.UNABLE
-        card = await self.queries.cards.find(ghost)
-        while card is None:
-            await asyncio.sleep(RETRY_S)
-            card = await self.queries.cards.find(ghost)
+        card = await self.queries.cards.wait_for(ghost)
         if not card.issue_processes:
             return issue_replies.UNABLE
 
         key = _find_chat_key(row)
         conversation = await self._wait_for_project(row, key)
-        chat = replace(
-            describe_room(row["room_id"], room),
-            steer=True,
-            group=not room.has_one_person,
-            place=identify_place(ghost, key),
-            lineage=conversation["lineage"] or "",
-        )
+        chat = describe_query(ghost, key, row["room_id"], room, conversation["lineage"] or "")
         context_id = conversation["context_id"]
         numbers = dict.fromkeys(reference.number for reference in arguments.issues)
         report = await self._query(row, chat, context_id, numbers)
@@ -190,16 +181,15 @@ class IssueCommand:
         if other_project:
             identity.append(other_project)
         for attempt in range(QUERIES_MAX):
-            submission = ports.Submission(
-                agent=row["ghost"],
+            submission = build_query(
+                row["ghost"],
+                row["sender"],
+                wire.encode_query(list(numbers), other_project),
+                chat,
                 message_id=hex_id("corral.bridge.issue-query/1", *identity, str(attempt)),
                 context_id=context_id,
-                task_id=None,
-                text=wire.encode_query(list(numbers), other_project),
-                user=row["sender"],
-                chat=chat,
             )
-            if report := read_report(await self.queries.exchange(submission)):
+            if report := wire.decode_report(read_reply(await self.queries.exchange(submission))):
                 return report
             await asyncio.sleep(RETRY_S * attempt)
         return None

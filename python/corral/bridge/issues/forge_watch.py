@@ -13,8 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from corral.bridge import periodic, ports
-from corral.bridge.a2a import content
-from corral.bridge.a2a.queries import Queries
+from corral.bridge.a2a.queries import Queries, build_query, read_reply
 from corral.bridge.ledger.issue_tasks import forge_facts
 from corral.bridge.ledger.issue_tasks.forge_facts import Watched
 from corral.core.backoff import Backoff
@@ -115,17 +114,11 @@ class ForgeWatch:
         card = await self._queries.cards.find(ghost)
         if not (card and card.issue_processes and card.late_output):
             return None
-        submission = ports.Submission(
-            agent=ghost,
-            message_id=f"{MESSAGE_PREFIX}{new_uuid()}",  # a repeated id would get an old report
-            context_id=None,
-            task_id=None,
-            text=watched.query.encode(),
-            user=watched.owner,
-            chat=Chat(steer=True, conversations=(_CONVERSATION,)),
+        submission = build_query(
+            ghost,
+            watched.owner,
+            watched.query.encode(),
+            Chat(steer=True, conversations=(_CONVERSATION,)),
+            message_id=f"{MESSAGE_PREFIX}{new_uuid()}",
         )
-        view = await self._queries.exchange(submission)
-        if view is None or view.state is not ports.TaskState.COMPLETED:
-            return None
-        text, _ = content.compose_reply(view.text, view.artifacts)
-        return wire.decode_report(text)
+        return wire.decode_report(read_reply(await self._queries.exchange(submission)))

@@ -5,10 +5,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from corral.bridge import ports
-from corral.bridge.a2a import content
-from corral.bridge.a2a.queries import Queries
+from corral.bridge.a2a.queries import Queries, build_query, read_reply
 from corral.bridge.ledger.issue_tasks import blockers
-from corral.core.ids import new_uuid
 from corral.core.wire import issues as wire
 from corral.core.wire.chats import Chat
 from corral.core.wire.issue_looks import LookQuery
@@ -29,15 +27,7 @@ class IssueLooks:
             return None
         if not card.issue_processes:  # it would take the query for a request
             return _DECLINED
-        submission = ports.Submission(
-            agent=ghost,
-            message_id=new_uuid(),  # a repeated id would get an outdated report
-            context_id=None,
-            task_id=None,
-            text=query.encode(),
-            user=user,
-            chat=Chat(steer=True),
-        )
+        submission = build_query(ghost, user, query.encode(), Chat(steer=True))
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 view = await self.queries.exchange(submission)
@@ -45,7 +35,7 @@ class IssueLooks:
             return None
         if view and view.state is ports.TaskState.REJECTED:
             return _DECLINED
-        return read_report(view)
+        return wire.decode_report(read_reply(view))
 
     async def look_at_label(self, ghost: str, user: str, event: LabelEvent) -> Entry | None:
         """Return a labelled issue's facts. Without them, only the look at its start applies."""
@@ -55,10 +45,3 @@ class IssueLooks:
         query = LookQuery(event.project, event.repository, {event.number: ()} | pulls)
         report = await self.look(ghost, user, query)
         return report.entries[0] if report and report.entries else None
-
-
-def read_report(view: ports.TaskView | None) -> Report | None:
-    if view is None or view.state is not ports.TaskState.COMPLETED:
-        return None
-    text, _ = content.compose_reply(view.text, view.artifacts)
-    return wire.decode_report(text)

@@ -12,12 +12,10 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from corral.bridge import periodic, ports
-from corral.bridge.a2a import content
-from corral.bridge.a2a.queries import Queries
+from corral.bridge import periodic
+from corral.bridge.a2a.queries import Queries, build_query, read_reply
 from corral.bridge.ledger.issue_tasks import pull_checks
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
-from corral.core.ids import new_uuid
 from corral.core.wire import issue_pulls
 from corral.core.wire.chats import CONVERSATIONS_MAX, Chat
 from corral.core.wire.issue_pulls import PullQuery
@@ -68,26 +66,13 @@ class PullChecker:
         first = tasks[0]
         if first.ghost not in self.ghosts:
             return {}
-        card = await self.queries.cards.find(first.ghost)
-        while card is None:
-            await asyncio.sleep(RETRY_S)
-            card = await self.queries.cards.find(first.ghost)
+        card = await self.queries.cards.wait_for(first.ghost)
         if not card.issue_processes:  # it would take the query for a request
             return {}
-        submission = ports.Submission(
-            agent=first.ghost,
-            message_id=new_uuid(),  # a repeated id would get an outdated report
-            context_id=None,
-            task_id=None,
-            text=PullQuery(first.project, first.repository).encode(),
-            user=first.owner,
-            chat=Chat(steer=True, conversations=tuple(task.context_id for task in tasks)),
-        )
-        view = await self.queries.exchange(submission)
-        if view is None or view.state is not ports.TaskState.COMPLETED:
-            return {}
-        text, _ = content.compose_reply(view.text, view.artifacts)
-        report = issue_pulls.decode_report(text, len(tasks))
+        text = PullQuery(first.project, first.repository).encode()
+        chat = Chat(steer=True, conversations=tuple(task.context_id for task in tasks))
+        view = await self.queries.exchange(build_query(first.ghost, first.owner, text, chat))
+        report = issue_pulls.decode_report(read_reply(view), len(tasks))
         if report is None:
             return {}
         pairs = zip(tasks, report.results, strict=True)

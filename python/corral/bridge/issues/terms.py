@@ -1,14 +1,13 @@
 """Ask an agent's runner on what terms a chat's issue tasks run: its model, mode and project."""
 
 import asyncio
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from corral.bridge import ports
-from corral.bridge.a2a import content
-from corral.bridge.a2a.queries import Queries
+from corral.bridge.a2a.queries import Queries, build_query, read_reply
 from corral.bridge.ledger.issue_tasks.issue_commands import SQL
-from corral.bridge.matrix.chats import describe_room, identify_place
+from corral.bridge.matrix.chats import describe_query
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.core.ids import hex_id
 from corral.core.wire.issue_terms import Terms, TermsQuery, decode_terms
@@ -51,27 +50,21 @@ class TermsReader:
         conversation = await self.queries.ledger.fetchrow(
             SQL["conversation"], chat.context_key, chat.ghost, None
         )
-        facts = replace(
-            describe_room(chat.room_id, room),
-            steer=True,
-            group=not room.has_one_person,
-            place=identify_place(chat.ghost, chat.context_key),
-            lineage=conversation["lineage"] or "",
-        )
+        lineage = conversation["lineage"] or ""
+        facts = describe_query(chat.ghost, chat.context_key, chat.room_id, room, lineage)
         identity = (name, chat.ghost, conversation["context_id"] or "", facts.encode())
         for attempt in range(ATTEMPTS_MAX):
-            submission = ports.Submission(
-                agent=chat.ghost,
+            submission = build_query(
+                chat.ghost,
+                chat.owner,
+                query.encode(),
+                facts,
                 message_id=hex_id("corral.bridge.terms-query/1", *identity, str(attempt)),
                 context_id=conversation["context_id"],
-                task_id=None,
-                text=query.encode(),
-                user=chat.owner,
-                chat=facts,
             )
             view = await self.queries.exchange(submission)
             if view is None or view.state is ports.TaskState.REJECTED:  # as by release 0.11
                 return None
             if view.state is ports.TaskState.COMPLETED:
-                return decode_terms(content.compose_reply(view.text, view.artifacts)[0])
+                return decode_terms(read_reply(view))
         return None

@@ -1,5 +1,7 @@
 """Describe a room to an agent. No I/O."""
 
+from dataclasses import replace
+
 from corral.bridge.context_keys import add_branch
 from corral.bridge.matrix.directory import Room
 from corral.core.ids import hex_id
@@ -18,3 +20,14 @@ def describe_room(room_id: str, room: Room) -> Chat:
         return Chat()
     people = sorted(map(digest_user, room.people)) if len(room.people) <= PEOPLE_MAX else []
     return Chat(room=hex_id("corral.bridge.room/1", room_id), people=tuple(people))
+
+
+def describe_query(ghost: str, context_key: str, room_id: str, room: Room, lineage: str) -> Chat:
+    """Return the chat of a query about one conversation's project, model or mode."""
+    return replace(
+        describe_room(room_id, room),
+        steer=True,
+        group=not room.has_one_person,
+        place=identify_place(ghost, context_key),
+        lineage=lineage,
+    )

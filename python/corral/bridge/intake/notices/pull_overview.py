@@ -8,8 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from corral.bridge import ports
-from corral.bridge.a2a import content
-from corral.bridge.a2a.queries import Queries
+from corral.bridge.a2a.queries import Queries, build_query, read_reply
 from corral.bridge.chat import pull_texts
 from corral.bridge.issues.rows import format_size
 from corral.bridge.ledger.issue_tasks import forge_facts, overview, states
@@ -68,23 +67,13 @@ class PullOverview:
         return pull_texts.format_overview(entries, left_out, [self.names[one] for one in silent])
 
     async def _ask_agent(self, row: Row, ghost: str, chat: Chat) -> pulls.Report | None:
-        submission = ports.Submission(
-            agent=ghost,
-            message_id=hex_id("corral.bridge.pull-query/1", row["notice_id"], ghost, chat.encode()),
-            context_id=None,
-            task_id=None,
-            text=pulls.QUERY,
-            user=row["sender"],
-            chat=chat,
-        )
+        message_id = hex_id("corral.bridge.pull-query/1", row["notice_id"], ghost, chat.encode())
+        submission = build_query(ghost, row["sender"], pulls.QUERY, chat, message_id=message_id)
         view = None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
                 view = await self.queries.exchange(submission)
-        if view is None or view.state is not ports.TaskState.COMPLETED:
-            return None
-        text, _ = content.compose_reply(view.text, view.artifacts)
-        return pulls.decode_report(text)
+        return pulls.decode_report(read_reply(view))
 
     async def _reword(self, ghost: str, report: pulls.Report) -> list[pulls.Entry]:
         """Add what only the ledger knows: each one's open turn and issue task."""

@@ -13,9 +13,8 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Final, NamedTuple
 
-from corral.bridge import periodic, ports
-from corral.bridge.a2a import content as a2a_content
-from corral.bridge.a2a.queries import Queries
+from corral.bridge import periodic
+from corral.bridge.a2a.queries import Queries, build_query, read_reply
 from corral.bridge.connection import Connection
 from corral.bridge.issues.chat_notices import add_notice
 from corral.bridge.issues.comments.contents import build_content
@@ -25,7 +24,7 @@ from corral.bridge.ledger.issue_tasks.issues import IssueTask
 from corral.core import codec, logs
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint, register
-from corral.core.ids import hex_id, new_uuid
+from corral.core.ids import hex_id
 from corral.core.text import fit_code_span
 from corral.core.wire import issue_comments
 from corral.core.wire.chats import Chat
@@ -200,19 +199,9 @@ class CommentPublisher:
             return _DISABLED
         task = changes[0].task
         query = CommentQuery(project=sender.project, repository=task.repository, orders=orders)
-        submission = ports.Submission(
-            agent=sender.ghost,
-            message_id=new_uuid(),
-            context_id=None,
-            task_id=None,
-            text=query.encode(),
-            user=task.owner,
-            chat=Chat(steer=True, conversations=(task.context_id,)),
-        )
-        view = await self.queries.exchange(submission)
-        if view is None or view.state is not ports.TaskState.COMPLETED:
-            return None
-        return issue_comments.decode_report(a2a_content.compose_reply(view.text, view.artifacts)[0])
+        chat = Chat(steer=True, conversations=(task.context_id,))
+        submission = build_query(sender.ghost, task.owner, query.encode(), chat)
+        return issue_comments.decode_report(read_reply(await self.queries.exchange(submission)))
 
     async def _tell_operator(
         self, connection: Connection, change: Change, receipt: Receipt

@@ -7,10 +7,10 @@ from typing import Final
 
 from corral.bridge import ports
 from corral.bridge.a2a import content
-from corral.bridge.a2a.queries import Queries
+from corral.bridge.a2a.queries import Queries, build_query, is_declined
 from corral.bridge.chat import drop_texts
 from corral.bridge.ledger.issue_tasks.issues import IssueTask
-from corral.core.ids import hex_id, new_uuid
+from corral.core.ids import hex_id
 from corral.core.wire.chats import Chat
 from corral.core.wire.issue_drops import DropQuery, DropReport, split_reply
 
@@ -50,10 +50,7 @@ def read_bytes(file: ports.Artifact) -> bytes:
 
 async def ask_runner(queries: Queries, task: IssueTask, query: DropQuery) -> Work:
     """Wait for as long as the agent is offline. Raises `DropError`."""
-    card = await queries.cards.find(task.ghost)
-    while card is None:
-        await asyncio.sleep(RETRY_S)
-        card = await queries.cards.find(task.ghost)
+    card = await queries.cards.wait_for(task.ghost)
     if not card.issue_processes:  # it would take the query for a request
         raise DropError(drop_texts.TOO_OLD)
     for attempt in range(BUSY_QUERIES_MAX):
@@ -67,17 +64,9 @@ async def ask_runner(queries: Queries, task: IssueTask, query: DropQuery) -> Wor
 async def _exchange(queries: Queries, task: IssueTask, query: DropQuery) -> Work:
     for attempt in range(FAILURES_MAX):
         await asyncio.sleep(RETRY_S * attempt)
-        submission = ports.Submission(
-            agent=task.ghost,
-            message_id=new_uuid(),  # a repeated id would get an outdated report
-            context_id=None,
-            task_id=None,
-            text=query.encode(),
-            user=task.owner,
-            chat=Chat(steer=True, conversations=(task.context_id,)),
-        )
-        view = await queries.exchange(submission)
-        if view and (view.state is ports.TaskState.REJECTED or view.notice == "approval_expired"):
+        chat = Chat(steer=True, conversations=(task.context_id,))
+        view = await queries.exchange(build_query(task.ghost, task.owner, query.encode(), chat))
+        if view and is_declined(view):
             raise DropError(drop_texts.TOO_OLD)  # release 0.11 declines
         if view and view.state is ports.TaskState.COMPLETED:
             reply, files = content.compose_reply(view.text, view.artifacts)
