@@ -41,17 +41,8 @@ SELECT count(*) FROM bridge_issues WHERE ghost = $1 AND state = 'waiting' AND NO
 -- name: insert
 INSERT INTO bridge_issues (task_id, ghost, project, repository, number, digest, by_label, instructions,
                            owner, room_id, thread_root, plain, context_key, context_id, continues,
-                           handed_over_s)
-VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16);
-
--- name: set_title
-UPDATE bridge_issues SET title = $2 WHERE task_id = $1;
-
--- name: set_model
-UPDATE bridge_issues SET model = $2, model_name = $3 WHERE task_id = $1;
-
--- name: set_anyway
-UPDATE bridge_issues SET anyway = true WHERE task_id = $1;
+                           handed_over_s, title, anyway, model, model_name)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20);
 
 -- name: end_waiting
 -- End those of the tasks $1 that wait, for the reason $2.

@@ -112,11 +112,6 @@ class IssueTask:
         return frozenset({self.ghost, self.moved_from or self.ghost})
 
     @property
-    def has_never_worked(self) -> bool:
-        """Whether it waits, and neither it nor a task that it continues has done any work."""
-        return self.state == IssueTaskState.WAITING and not self.continues
-
-    @property
     def heeds_others(self) -> bool:
         """Whether its start looks for blockers and others' work. A paused task has begun."""
         return not (self.anyway or self.paused_at)
@@ -228,14 +223,11 @@ async def _insert_task(connection: Connection, request: IssueRequest) -> None:
         context_id,
         stopped is not None,
         request.handed_over_s,
+        storable(request.title),
+        request.anyway,
+        request.model.value,
+        request.model.name,
     )
-    if request.title:
-        await connection.execute(SQL["set_title"], request.task_id, storable(request.title))
-    if request.anyway:
-        await connection.execute(SQL["set_anyway"], request.task_id)
-    if request.model != DEFAULT_MODEL:
-        model = (request.model.value, request.model.name)
-        await connection.execute(SQL["set_model"], request.task_id, *model)
 
 
 async def _find_stopped(connection: Connection, request: IssueRequest) -> IssueTask | None:

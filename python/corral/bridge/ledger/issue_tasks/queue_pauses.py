@@ -3,7 +3,6 @@
 This module only stores and reads them. `issues.pause_rules` decides, and `pause_texts` words them.
 """
 
-from collections.abc import Iterable
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -53,9 +52,6 @@ class QueuePause:
         values["cause"] = read_cause(row["cause"])
         return cls(**values)
 
-    def covers(self, task: IssueTask) -> bool:
-        return task.ghost == self.ghost and self.project in (None, task.project)
-
 
 def read_cause(value: str) -> PauseCause:
     """A cause that only a later release knows counts as the agent's."""
@@ -69,8 +65,3 @@ async def list_pauses(connection: Connection, ghost: str | None = None) -> list[
 
 async def list_holders(connection: Connection, pause: QueuePause) -> list[IssueTask]:
     return list(map(IssueTask.of, await connection.fetch(SQL["list_holders"], pause.holders)))
-
-
-def find_pause(pauses: Iterable[QueuePause], task: IssueTask) -> QueuePause | None:
-    """Return the pause that a start of this task would meet first."""
-    return next((pause for pause in pauses if pause.covers(task)), None)
