@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from corral.bridge.issues import rows
+from corral.bridge.ledger.issue_tasks.issue_texts import join_numbers
 from corral.bridge.ledger.issue_tasks.issues import IssueTask, IssueTaskState
 from corral.bridge.ledger.issue_tasks.overview import Issue
 from corral.bridge.ledger.issue_tasks.states import Section, State, add_costs
@@ -191,7 +192,7 @@ def _gather_alike(issues: Sequence[Issue], label: _Label) -> list[list[Issue]]:
 def _format_row(unit: Sequence[Issue], label: _Label) -> str:
     issue = unit[0]
     if len(unit) > 1:
-        numbers = _join_numbers([one.current.task.number for one in unit], _ROW_NUMBERS_MAX)
+        numbers = join_numbers([one.current.task.number for one in unit], _ROW_NUMBERS_MAX)
         return f"{numbers}{label(issue.current.task)}: {issue.status.words}"
     facts, state = issue.current, issue.status.state
     words = rows.link_pull(facts, issue.status.words.removesuffix(" is ready"))
@@ -216,19 +217,14 @@ def _list_rest(issues: Iterable[Issue], label: _Label, *, shows_all: bool) -> li
         numbers.setdefault(words, []).append(issue.current.task.number)
     if shows_all:
         return [
-            f"{len(rest)} {words}: {_join_numbers(rest, _ALL_NUMBERS_MAX)}"
+            f"{len(rest)} {words}: {join_numbers(rest, _ALL_NUMBERS_MAX)}"
             for words, rest in numbers.items()
         ]
     return [f"and {len(rest)} more, in `!issues all`" for rest in numbers.values()]
-
-
-def _join_numbers(numbers: Sequence[int], count_max: int) -> str:
-    listed = ", ".join(map(str, numbers[:count_max]))
-    return f"{listed} and {len(numbers) - count_max} more" if len(numbers) > count_max else listed
 
 
 def format_waiting(numbers: Sequence[int]) -> str:
     """Name the tasks that have no request yet."""
     if not numbers:
         return ""
-    return f"Issue tasks that wait: {_join_numbers(numbers, NUMBERS_MAX)}. `!issues` says why."
+    return f"Issue tasks that wait: {join_numbers(numbers, NUMBERS_MAX)}. `!issues` says why."

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
-from corral.bridge.ledger.issue_tasks.issue_texts import URL
+from corral.bridge.ledger.issue_tasks import issue_texts
 from corral.bridge.ledger.issue_tasks.states import Cost, State, Status, TaskFacts
 from corral.bridge.wait_causes import format_limit
 from corral.core.text import fit_code_span
@@ -47,10 +47,10 @@ def link_pull(facts: TaskFacts, words: str) -> str:
     """Turn the name of the task's pull request, in Corral's own words, into a link."""
     pull = facts.forge.pull
     url = facts.task.pull_url or (pull.url if pull else "")
-    if not URL.fullmatch(url):
+    number = facts.task.pull_number
+    if number is None:
         return words
-    name = f"pull request {facts.task.pull_number}"
-    return words.replace(name, f"[{name}]({url})", 1)
+    return words.replace(f"pull request {number}", issue_texts.link_pull(number, url), 1)
 
 
 def format_size(pull: PullFacts | None) -> str:

@@ -11,7 +11,15 @@ from typing import Annotated, Final
 from corral.core import codec
 from corral.core.wire import issues
 from corral.core.wire.pulls import PullFacts
-from corral.core.wire.values import Id, Number, OptionalText, PositiveNumber, Text, require_number
+from corral.core.wire.values import (
+    Id,
+    Number,
+    OptionalText,
+    PositiveNumber,
+    Text,
+    decode_command,
+    require_number,
+)
 
 QUERY: Final = f"{issues.QUERY}-facts"
 NUMBERS_MAX: Final = 1000  # of each kind, in a query
@@ -57,8 +65,7 @@ class Report:
 
 def decode_query(text: str) -> Query | None:
     """Return None unless all of the text is a query."""
-    command, _, arguments = text.partition(" ")
-    return codec.convert_or_none(codec.parse(arguments), Query) if command == QUERY else None
+    return decode_command(text, QUERY, Query)
 
 
 def decode_report(text: str) -> Report | None:

@@ -10,7 +10,15 @@ from typing import Final
 
 from corral.core import codec
 from corral.core.wire import issues
-from corral.core.wire.values import FilledId, Id, Number, OptionalFlag, PositiveNumber, Text
+from corral.core.wire.values import (
+    FilledId,
+    Id,
+    Number,
+    OptionalFlag,
+    PositiveNumber,
+    Text,
+    decode_command,
+)
 
 QUERY: Final = f"{issues.QUERY}-comments"
 ORDERS_MAX: Final = 10
@@ -91,10 +99,7 @@ class CommentReport:
 
 def decode_query(text: str) -> CommentQuery | None:
     """Return None unless all of the text is a query."""
-    command, _, arguments = text.partition(" ")
-    if command != QUERY:
-        return None
-    query = codec.convert_or_none(codec.parse(arguments), CommentQuery)
+    query = decode_command(text, QUERY, CommentQuery)
     return query if query and len(query.orders) <= ORDERS_MAX else None
 
 

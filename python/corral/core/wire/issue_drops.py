@@ -10,6 +10,7 @@ from typing import Final
 
 from corral.core import codec
 from corral.core.wire import issues
+from corral.core.wire.values import decode_command
 
 QUERY: Final = f"{issues.QUERY}-drop"
 
@@ -39,8 +40,7 @@ class DropReport:
 
 def decode_query(text: str) -> DropQuery | None:
     """Return None unless all of the text is a query."""
-    command, _, arguments = text.partition(" ")
-    return codec.convert_or_none(codec.parse(arguments), DropQuery) if command == QUERY else None
+    return decode_command(text, QUERY, DropQuery)
 
 
 def split_reply(text: str) -> tuple[DropReport | None, str]:

@@ -9,6 +9,7 @@ from typing import Final
 
 from corral.core import codec
 from corral.core.wire import issues
+from corral.core.wire.values import decode_command
 
 QUERY: Final = f"{issues.QUERY}-look"
 
@@ -31,6 +32,5 @@ class LookQuery:
 
 def decode_query(text: str) -> LookQuery | None:
     """Return None unless all of the text is a query."""
-    command, _, rest = text.partition(" ")
-    query = codec.convert_or_none(codec.parse(rest), LookQuery) if command == QUERY else None
+    query = decode_command(text, QUERY, LookQuery)
     return query if query and len(query.issues) <= issues.NUMBERS_MAX else None

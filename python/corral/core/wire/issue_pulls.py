@@ -10,6 +10,7 @@ from typing import Final
 
 from corral.core import codec
 from corral.core.wire import issues
+from corral.core.wire.values import decode_command
 
 QUERY: Final = f"{issues.QUERY}-pulls"
 
@@ -40,8 +41,7 @@ class PullReport:
 
 def decode_query(text: str) -> PullQuery | None:
     """Return None unless all of the text is a query."""
-    command, _, arguments = text.partition(" ")
-    return codec.convert_or_none(codec.parse(arguments), PullQuery) if command == QUERY else None
+    return decode_command(text, QUERY, PullQuery)
 
 
 def decode_report(text: str, count: int) -> PullReport | None:

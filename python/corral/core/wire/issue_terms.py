@@ -9,7 +9,7 @@ from typing import Final
 
 from corral.core import codec
 from corral.core.wire.issues import DEFAULT_MODEL, Model
-from corral.core.wire.values import Text
+from corral.core.wire.values import Text, decode_command
 
 QUERY: Final = "/corral-issues-terms"
 
@@ -38,8 +38,7 @@ class TermsQuery:
 
 def decode_query(text: str) -> TermsQuery | None:
     """Return None unless all of the text is a query."""
-    command, _, rest = text.partition(" ")
-    return codec.convert_or_none(codec.parse(rest), TermsQuery) if command == QUERY else None
+    return decode_command(text, QUERY, TermsQuery)
 
 
 def decode_terms(text: str) -> Terms | None:

@@ -7,6 +7,7 @@ Numbers may be floats, because protobuf's JSON writes each as one. A field whose
 import re
 from typing import Annotated, Any, Final
 
+from corral.core import codec
 from corral.core.codec import MISSING
 from corral.core.text import storable
 
@@ -14,6 +15,12 @@ NUMBER_MAX: Final = 2**31 - 1
 TEXT_MAX_CHARS: Final = 400
 TIME_MAX_MS: Final = 32_503_680_000_000  # the year 3000
 _ID: Final = re.compile("[a-z0-9_]{0,64}")
+
+
+def decode_command[Value](text: str, command: str, kind: type[Value]) -> Value | None:
+    """Return None unless all of the text is the command, a space, and JSON of this type."""
+    name, _, arguments = text.partition(" ")
+    return codec.convert_or_none(codec.parse(arguments), kind) if name == command else None
 
 
 def require(value: Any) -> Any:

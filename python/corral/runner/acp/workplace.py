@@ -167,10 +167,7 @@ class Workplace:
     def build_wrapper(self, plan: AcpPlan) -> list[str]:
         """Return the words that source the project's script before the agent."""
         timeout_s = environment_script.TIMEOUT_S
-        is_task = self.channel.has_record(records.ISSUE) or self.channel.has_record(
-            records.FOLLOW_UP
-        )
-        if is_task and self._project:  # nobody waits for its start
+        if self._project and self._is_task():  # nobody waits for its start
             timeout_s = max(timeout_s, self._project.get("check_timeout_s", 0))
         timeout_s = min(timeout_s, plan.turn_timeout_s / 2)
         agent = environment_script.Agent(plan.command, plan.environment, self.directory)
@@ -381,10 +378,13 @@ class Workplace:
         self._briefing = ""
         return join_paragraphs(*notes)
 
+    def _is_task(self) -> bool:
+        """Whether the conversation is an issue task's or a follow-up turn's."""
+        return self.channel.has_record(records.ISSUE) or self.channel.has_record(records.FOLLOW_UP)
+
     def _describe_check(self) -> list[str]:
         """Return the notes on the project's check: once for a chat, and always for a task."""
-        channel = self.channel
-        is_task = channel.has_record(records.ISSUE) or channel.has_record(records.FOLLOW_UP)
+        is_task = self._is_task()
         command = self._project.get("check") if self._project else ""
         if not is_task and (self._knows_check or not command):
             return []

@@ -13,7 +13,7 @@ from corral.runner.forge.api.issue_links import IssueName, read_blockers
 from corral.runner.forge.api.response_cache import ResponseCache
 from corral.runner.forge.child_messages import serve_request
 from corral.runner.issues.cycles import BlockerGraph
-from corral.runner.issues.facts import REFUSALS, IssueFacts
+from corral.runner.issues.facts import IssueFacts
 
 
 def main() -> None:
@@ -54,6 +54,6 @@ async def _read_issue(forge: Forge, number: int, graph: BlockerGraph) -> IssueFa
                 return IssueFacts(IssueState.CLOSED)
             blockers = await read_blockers(forge, issue)
     except ForgeError as error:
-        return IssueFacts(error=error.message, is_token_refused=error.status in REFUSALS)
+        return IssueFacts(error=error.message, is_token_refused=error.is_denied)
     graph.edges[IssueName(number)] = blockers
     return IssueFacts(IssueState.OPEN, blockers=list(map(str, blockers)))

@@ -48,7 +48,6 @@ PROBE_TIMEOUT_S: Final = 10.0
 SNAPSHOT_MAX_BYTES: Final = 1024 * 1024
 REREAD_MARGIN_MS: Final = 5000
 _READ_ERRORS: Final = (ForgeError, TimeoutError, RecursionError, ArithmeticError, *SHAPE_ERRORS)
-_REFUSALS: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
 # A forge sends these for a repository that has moved. Other redirects lead to a proxy's login page.
 _MOVES: Final = (
     HTTPStatus.MOVED_PERMANENTLY,
@@ -104,7 +103,7 @@ def describe_failure(error: ForgeError | TimeoutError) -> PollResult:
     if isinstance(error, TimeoutError):
         return PollResult(error="the forge does not respond in time")
     result = PollResult(wait_s=error.wait_s)
-    if error.status in (*_REFUSALS, *_MOVES):
+    if error.is_denied or error.status in _MOVES:
         return result._replace(refusal=str(error))
     if error.status != HTTPStatus.TOO_MANY_REQUESTS:
         return result._replace(error=str(error))
@@ -414,7 +413,7 @@ class _Poll:
         """Keep the refusal of one call for the operator's alert. Raise any other error again."""
         if not error.is_refusal:
             raise error
-        if error.status in _REFUSALS:
+        if error.is_denied:
             self._refusal = str(error)
         else:
             self._part_error = error.message

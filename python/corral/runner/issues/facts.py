@@ -1,13 +1,10 @@
 """What the forge says about an issue, and whether its task may start. No I/O."""
 
 from collections.abc import Mapping, Sequence
-from http import HTTPStatus
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from corral.core.issue_labels import is_same_label
 from corral.core.wire.issues import Assignment, IssueState, Obstacle, PullLink
-
-REFUSALS: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
 
 
 class IssueFacts(NamedTuple):

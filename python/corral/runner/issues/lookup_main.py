@@ -19,7 +19,7 @@ from corral.runner.forge.reading import issue_times
 from corral.runner.forge.records.hand_overs import digest_issue, map_originals
 from corral.runner.forge.statuses import fact_readers
 from corral.runner.issues.cycles import BlockerGraph
-from corral.runner.issues.facts import REFUSALS, IssueFacts
+from corral.runner.issues.facts import IssueFacts
 
 REQUESTS_MAX: Final = 12  # at a time
 
@@ -63,9 +63,7 @@ class _Lookup:
                 with convert_shape_errors(self._forge.route):
                     self.found[number] = await self._read_issue(number, branches)
         except ForgeError as error:
-            self.found[number] = IssueFacts(
-                error=error.message, is_token_refused=error.status in REFUSALS
-            )
+            self.found[number] = IssueFacts(error=error.message, is_token_refused=error.is_denied)
 
     async def _read_issue(self, number: int, branches: Sequence[str]) -> IssueFacts:
         forge = self._forge

@@ -33,7 +33,7 @@ from corral.runner.forge.child_messages import IssueQuery
 from corral.runner.forge.conversations import SHARED_HOME, read_home
 from corral.runner.forge.records import hand_overs, journal, outcomes
 from corral.runner.forge.records.journal import Step
-from corral.runner.forge.setup.identity import identify_repository
+from corral.runner.forge.setup.identity import find_route, identify_repository
 from corral.runner.issues import texts
 from corral.runner.issues.check_hints import CheckHint
 from corral.runner.issues.facts import IssueFacts, find_obstacle
@@ -128,7 +128,7 @@ class IssueTasks:
 
     async def look(self, query: LookQuery, poll: PollBlockers, checkouts: Checkouts) -> Report:
         """Return what the forge says about some issues. A refusal will not pass by itself."""
-        route = self._find_route(query.project, query.repository)
+        route = find_route(self._plan, query.project, query.repository)
         if route is None or not route["token"]:
             return Report(refusal=texts.NO_FORGE.format(project=query.project))
         numbers = list(query.issues)
@@ -150,10 +150,6 @@ class IssueTasks:
             with contextlib.suppress(OSError):
                 for session in index.read_record(records.ISSUE_SESSIONS)[-1:]:
                     await checkouts.remove_unused(Channel(self._channels, session), query.project)
-
-    def _find_route(self, project: str, repository: str) -> ForgeRoute | None:
-        route = self._plan.forges.get(project)
-        return route if route and identify_repository(route) == repository else None
 
     def _open_hint(self, project: str) -> CheckHint:
         return CheckHint(self._channels, self._agent, project)
@@ -231,7 +227,7 @@ class IssueTasks:
     async def _look_again(self, channel: Channel, assignment: Assignment) -> Result | IssueFacts:
         """Return the result of a task that must not start, or else its issue's facts."""
         project = channel.read_record(records.PROJECT).get("name", "")
-        route = self._find_route(project, assignment.repository)
+        route = find_route(self._plan, project, assignment.repository)
         if route is None:
             return Result(obstacle=Obstacle.NO_PROJECT)
         own = _list_branches(channel)  # a task that begins again may have opened its pull request

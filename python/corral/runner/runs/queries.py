@@ -37,24 +37,25 @@ def start_query(
     if source.follower and request.prompt == pulls.QUERY.encode():
         list_pulls = partial(source.follower.list_pulls, choose_home(), request.origin.room)
         return ReportRun(list_pulls, pulls.encode_report, on_over)
-    numbers = issues.decode_query(request.prompt.decode(errors="replace"))
+    text = request.prompt.decode(errors="replace")
+    numbers = issues.decode_query(text)
     if numbers is not None:
         project = _prepare_hand_over(source, request)
-        project = issues.decode_project(request.prompt.decode(errors="replace")) or project
+        project = issues.decode_project(text) or project
         channel = source.find_channel(request.session)
         model = task_terms.read_model(channel)
         report = partial(source.issues.report, channel, project, choose_home(), numbers)
         return ReportRun(report, lambda found: replace(found, model=model).encode(), on_over)
-    if terms_query := issue_terms.decode_query(request.prompt.decode(errors="replace")):
+    if terms_query := issue_terms.decode_query(text):
         return _report_terms(source, request, terms_query, on_over)
-    look_query = issue_looks.decode_query(request.prompt.decode(errors="replace"))
+    look_query = issue_looks.decode_query(text)
     if look_query and source.follower:
         from corral.runner.follow.blocker_polls import poll_blockers
 
         poll = partial(poll_blockers, source.git, source.follower.budgets)
         look = partial(source.issues.look, look_query, poll, source.checkouts)
         return ReportRun(look, issues.Report.encode, on_over)
-    pull_query = issue_pulls.decode_query(request.prompt.decode(errors="replace"))
+    pull_query = issue_pulls.decode_query(text)
     if pull_query and request.origin.conversations:
         from corral.runner.forge.reporting.pull_search import find_pulls
 
@@ -64,18 +65,18 @@ def start_query(
         ]
         search = partial(find_pulls, source.plan, source.git, pull_query, channels)
         return ReportRun(search, issue_pulls.PullReport.encode, on_over)
-    comment_query = issue_comments.decode_query(request.prompt.decode(errors="replace"))
+    comment_query = issue_comments.decode_query(text)
     if comment_query and request.origin.conversations:  # a person's message has none
         from corral.runner.forge.comments.issue_orders import write_comments
 
         channels_folder = source.find_channel(request.session).directory.parent
         write = partial(write_comments, source.plan, source.git, comment_query, channels_folder)
         return ReportRun(write, issue_comments.CommentReport.encode, on_over)
-    facts_query = forge_facts.decode_query(request.prompt.decode(errors="replace"))
+    facts_query = forge_facts.decode_query(text)
     if facts_query and request.origin.conversations and source.follower:
         answer = partial(source.follower.open_watcher().answer, facts_query, request)
         return ReportRun(answer, forge_facts.Report.encode, on_over)
-    drop_query = issue_drops.decode_query(request.prompt.decode(errors="replace"))
+    drop_query = issue_drops.decode_query(text)
     if drop_query and len(request.origin.conversations) == 1:
         from corral.runner.runs.drop_run import DropRun
 

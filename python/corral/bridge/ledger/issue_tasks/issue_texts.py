@@ -105,6 +105,11 @@ def link_pull(number: int, url: str | None) -> str:
     return f"[{name}]({url})" if URL.fullmatch(url or "") else name
 
 
+def join_numbers(numbers: Sequence[int], count_max: int) -> str:
+    listed = ", ".join(map(str, numbers[:count_max]))
+    return f"{listed} and {len(numbers) - count_max} more" if len(numbers) > count_max else listed
+
+
 def format_taken(task: IssueTask) -> str:
     text = f"Issue {task.number}: I did not start, because {_OBSTACLES[Ending.TAKEN]}."
     return f"{text} {offer_override(task.number)}"

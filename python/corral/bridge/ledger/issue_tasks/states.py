@@ -326,6 +326,4 @@ def _name_pulls(numbers: Sequence[int]) -> str:
     if not numbers:
         return ""
     noun = "pull requests" if len(numbers) > 1 else "pull request"
-    listed = f"{noun} {', '.join(map(str, numbers[:_NUMBERS_MAX]))}"
-    more = len(numbers) - _NUMBERS_MAX
-    return f"{listed} and {more} more" if more > 0 else listed
+    return f"{noun} {issue_texts.join_numbers(numbers, _NUMBERS_MAX)}"

@@ -19,7 +19,7 @@ from corral.runner.follow.poller import CUT_SHORT_INTERVAL_S, Poller, PollerCont
 from corral.runner.follow.pull_facts import make_facts
 from corral.runner.follow.records import PullRecord, derive_key
 from corral.runner.follow.watches.states import Name, StatePoller
-from corral.runner.forge.setup.identity import identify_repository
+from corral.runner.forge.setup.identity import find_route
 from corral.runner.protocol.messages import Late, PrepareRequest, RunOutcome, RunResult
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.storage.spool import Spool
@@ -79,8 +79,7 @@ class Watcher:
 
     async def answer(self, query: Query, request: PrepareRequest) -> Report:
         """Return what is known now, without asking the forge, and watch for its changes."""
-        route = self._context.plan.forges.get(query.project)
-        if route is None or identify_repository(route) != query.repository:
+        if find_route(self._context.plan, query.project, query.repository) is None:
             entries = tuple(PullEntry(number=one, staleness=_NO_PROJECT) for one in query.pulls)
             return Report(pulls=entries, issue_staleness=_NO_PROJECT)
         key = (request.origin.conversations[0], query.project)

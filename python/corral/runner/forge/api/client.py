@@ -49,6 +49,11 @@ class ForgeError(UnavailableError):
         return is_outage or self.status == HTTPStatus.TOO_MANY_REQUESTS
 
     @property
+    def is_denied(self) -> bool:
+        """Whether the forge refuses the token or the call, or calls the subject missing."""
+        return self.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
+
+    @property
     def is_refusal(self) -> bool:
         """Whether the forge refuses this one call, though it accepts the token."""
         return not self.is_temporary and self.status != HTTPStatus.UNAUTHORIZED

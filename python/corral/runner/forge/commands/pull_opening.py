@@ -15,6 +15,7 @@ from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.commands import stacks, targets
 from corral.runner.forge.commands.command_requests import CommandRequest
 from corral.runner.forge.commands.pull_reports import describe_pull
+from corral.runner.forge.comments.posting import wait_for_late_creation
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.reading import screening
 from corral.runner.forge.reading.quoting import quote_label
@@ -34,7 +35,6 @@ from corral.runner.forge.statuses.status import Facts, make_status
 TITLE_MAX_CHARS: Final = 240
 BODY_MAX_CHARS: Final = 60_000
 LOCK_TIMEOUT_S: Final = 90.0
-LATE_CREATION_S: Final = 5.0
 _RETITLED: Final = (
     "That replaced its title. If this is an unrelated task, it belongs on a new branch from the "
     "base, and this pull request needs its old title and description back. The old title was:"
@@ -55,7 +55,7 @@ async def open_pull(forge: Forge, command: CommandRequest) -> str:
         commit = await _read_head(forge, command)
         pull = await _find_pull_with_commit(forge, command, commit)
         if pull is None and await asyncio.to_thread(_has_unanswered_open, journal, command.branch):
-            await asyncio.sleep(LATE_CREATION_S)  # the server may still be working on it
+            await wait_for_late_creation()
             pull = await _find_pull_with_commit(forge, command, commit)
         if pull is None:
             pull = await _create_pull(forge, command, commit)

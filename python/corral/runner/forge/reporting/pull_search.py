@@ -14,7 +14,7 @@ from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_
 from corral.runner.forge.child_messages import PullSearch
 from corral.runner.forge.records import journal
 from corral.runner.forge.reporting import push_texts
-from corral.runner.forge.setup.identity import identify_repository
+from corral.runner.forge.setup.identity import find_route
 from corral.runner.projects.lineage import read_lineage
 from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.names import apply_prefix
@@ -34,8 +34,8 @@ async def find_pulls(
 ) -> PullReport:
     """Return each conversation's pull request. The runner has no TLS, so a child asks."""
     unknown = PullReport([None] * len(channels))
-    route = plan.forges.get(query.project)
-    if route is None or identify_repository(route) != query.repository:
+    route = find_route(plan, query.project, query.repository)
+    if route is None:
         return unknown
     branches = [_list_branches(plan, channel, query.project) for channel in channels]
     search = PullSearch(route, branches, FORGE_TIMEOUT_S)

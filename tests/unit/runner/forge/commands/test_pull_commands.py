@@ -8,6 +8,7 @@ import pytest
 from corral.local.servers.ports import free_port
 from corral.runner.forge.api.github import GitHub
 from corral.runner.forge.commands import pull_opening
+from corral.runner.forge.comments import posting
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, MockPull, Response
 from tests.harness.forge.pull_commands import BRANCH, SECRET, start_agent
@@ -104,7 +105,7 @@ def test_lost_response_still_gives_the_link(agent, forge):
 
 
 def test_repeat_looks_again_for_a_creation_that_timed_out(agent, forge, clock):
-    clock.skip_waits(pull_opening, 5)
+    clock.skip_waits(posting, 5)
     forge.intercept = lambda request: Response(504) if request.method == "POST" else None
     assert "repeat the command" in agent.open(status=69)
     late = [request for request in forge.requests if request.method == "POST"]
