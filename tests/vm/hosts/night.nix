@@ -76,7 +76,9 @@ in
     mock-forge = mock "forge" (toString [
       "${../programs/forge.py}"
       "${../../harness/forge/rate_limiter.py}"
+      "${../../harness/forge/mock_comments.py}"
       "${../../harness/forge/mock_server.py}"
+      "${../../harness/forge/issue_links.py}"
       "${../../harness/forge/github_mock.py}"
     ]);
 

@@ -18,7 +18,8 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
-MODULES = ("rate_limiter", "mock_server", "github_mock")  # each imports the one before it
+# In the order of their imports.
+MODULES = ("rate_limiter", "mock_comments", "mock_server", "issue_links", "github_mock")
 
 
 def load_modules():
@@ -59,7 +60,7 @@ def intercept(server, forge, gate, request):
 def main():
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain("/run/tls.pem", "/run/secrets/tls.key")
-    _, server, github = load_modules()
+    _, _, server, _, github = load_modules()
     forge = github.GitHubMock(Path("/run/forge"), port=9443)
     forge.token = Path("/run/secrets/forge-token").read_text(encoding="utf-8-sig").strip()
     forge.enable_tls(context, "git.mock.test")
