@@ -38,8 +38,7 @@ def start_query(
         list_pulls = partial(source.follower.list_pulls, choose_home(), request.origin.room)
         return ReportRun(list_pulls, pulls.encode_report, on_over)
     text = request.prompt.decode(errors="replace")
-    numbers = issues.decode_query(text)
-    if numbers is not None:
+    if (numbers := issues.decode_query(text)) is not None:
         project = _prepare_hand_over(source, request)
         project = issues.decode_project(text) or project
         channel = source.find_channel(request.session)
