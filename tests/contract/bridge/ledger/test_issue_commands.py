@@ -157,10 +157,11 @@ async def test_each_issue_gets_its_own_text_and_project(chat, runner):
 
 
 async def test_a_command_below_a_choice_counts_only_if_that_has_worked(chat, runner):
-    await chat.start()
+    await chat.start(order="conversation")  # or the later choices would wait for the endless task
     await chat.write("!project shop\n!model haiku\n!issue 12", room=DIRECT)
     await chat.wait_for_post("Taken", DIRECT)
     assert chat.prompts[0] == "!project shop\n!model haiku"
+    await chat.wait_for(lambda: runner.tasks, "the task's start")
     event = chat.add_message("!model hiaku\n!issue 13", room=DIRECT)
     runner.refused_choices = (ids.job(event["event_id"], "scout"),)
     await chat.deliver(event)
