@@ -35,7 +35,6 @@ ROOT = Path(__file__).resolve().parent.parent
 class Stage:
     title: str
     timeout_s: int  # only for a hang, so it must be far above the time on a slow machine
-    budget_min: float = 0  # its share of the full suite's 90 minutes on two cores; it fails nothing
     floor: bool = False  # with the oldest supported dependencies
     by_file: bool = False  # each file stays on one worker, which starts its servers once
     spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
@@ -81,17 +80,17 @@ LONG_IN_CONTAINERS = (
 # The stages that depend on third-party programs come early, so that a failure shows soon.
 # `./corral --help` lists the folders too.
 STAGES = (
-    Stage("lint", 600, 2),
-    Stage("contract", 14400, 23, spare_workers=2),
-    Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
-    Stage("agents", 10800, 15, spare_workers=3),
-    Stage("crash", 10800, 17, spare_workers=2),
+    Stage("lint", 600),
+    Stage("contract", 14400, spare_workers=2),
+    Stage("contract", 2400, floor=True, folders=OLDEST_CONTRACT),
+    Stage("agents", 10800, spare_workers=3),
+    Stage("crash", 10800, spare_workers=2),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
-    Stage("vm", 10800, 20, by_file=True, cores_per_worker=2, parts=LONG_IN_CONTAINERS),
-    Stage("unit", 3600, 7, parts=(TURNS,)),
-    Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
-    Stage("nix", 1200, 3),
+    Stage("vm", 10800, by_file=True, cores_per_worker=2, parts=LONG_IN_CONTAINERS),
+    Stage("unit", 3600, parts=(TURNS,)),
+    Stage("unit", 900, floor=True, folders=OLDEST_UNIT),
+    Stage("nix", 1200),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # Each of these is a single stage, so that no core idles between folders. Long tests come first.
@@ -306,13 +305,11 @@ def close_progress(record: progress.Progress) -> None:
         progress.FILE.unlink(missing_ok=True)  # the next run takes a fresh seed
 
 
-def print_summary(results: Sequence[Result], *, ci: bool, has_budgets: bool) -> int:
-    budget = f"{'budget':>9}" if has_budgets else ""
-    print(f"\n{'stage':<26}{'passed':>8}{'failed':>8}{'skipped':>8}{'time':>8}{budget}")
+def print_summary(results: Sequence[Result], *, ci: bool) -> int:
+    print(f"\n{'stage':<26}{'passed':>8}{'failed':>8}{'skipped':>8}{'time':>8}")
     for row in results:
         counts = f"{row.passed:>8}{row.failed:>8}{row.skipped:>8}{row.took_s:>6.0f} s"
-        budget = f"{row.stage.budget_min * 60:>7.0f} s" if has_budgets else ""
-        print(f"{row.stage.name:<26}{counts}{budget}", *row.notes, sep="  ")
+        print(f"{row.stage.name:<26}{counts}", *row.notes, sep="  ")
     passed = sum(row.passed for row in results)
     failed = sum(row.failed for row in results)
     skipped = sum(row.skipped for row in results)
@@ -354,9 +351,7 @@ def main(arguments: list[str]) -> int:
     durations.print_slowest(time for result in results for time in result.times)
     if record:
         close_progress(record)
-    return print_summary(
-        results, ci=ci, has_budgets=selection.is_sampled and not selection.narrowed
-    )
+    return print_summary(results, ci=ci)
 
 
 if __name__ == "__main__":

@@ -268,7 +268,7 @@ def checkout(tmp_path, monkeypatch, capsys):
     for name in (seeds.VARIABLE, "CI", "PYTEST_ADDOPTS"):
         monkeypatch.delenv(name, raising=False)
     made = Checkout(capsys)
-    monkeypatch.setattr(stages, "STAGES", tuple(stages.Stage(name, 1, 2) for name in ALL))
+    monkeypatch.setattr(stages, "STAGES", tuple(stages.Stage(name, 1) for name in ALL))
     monkeypatch.setattr(stages, "run_stage", made.run_stage)
     monkeypatch.setattr(stages.signal, "signal", lambda *_: None)
     return made
@@ -285,7 +285,7 @@ def test_a_full_run_resumes_with_its_seed_until_every_stage_has_passed(checkout)
     assert checkout.test("--full") == ["unit"]
     assert (checkout.seed, checkout.status) == (seed, 0)
     assert "== lint\nskipped: it has passed on this commit with this seed" in checkout.printed
-    assert re.search(r"time +budget\nlint .* 0 s +120 s", checkout.printed)
+    assert re.search(r" time\nlint .* 0 s  passed earlier\n", checkout.printed)
     assert checkout.printed.endswith("\n6 passed, 0 failed, 0 skipped\n")
 
     assert checkout.test("--full") == ALL
