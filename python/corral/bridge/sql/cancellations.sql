@@ -23,6 +23,14 @@ UPDATE bridge_delegations
    SET cancel_due_at = statement_timestamp() + $3::interval, cancel_sent = $4
  WHERE job_id = $1 AND cancel_due_at = $2;
 
+-- name: count_cost
+-- The job's cost has grown by $2. `bridge_count_usage` counts only open jobs.
+INSERT INTO bridge_usage AS u
+SELECT date_bin('15 minutes', statement_timestamp(), 'epoch'), ghost, bridge_payer(d),
+       origin NOT IN ('message', 'issue'), 0, 0, $2::float8
+  FROM bridge_delegations AS d WHERE job_id = $1
+ON CONFLICT (starts_at, ghost, payer, unprompted) DO UPDATE SET cost = u.cost + excluded.cost;
+
 -- name: confirm
 -- Drop the cancellation, and reply to its job's notice with the notice $3 and the text $4.
 -- That has the kind of a schedule's notices, which every release can post.

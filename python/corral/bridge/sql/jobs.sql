@@ -257,8 +257,9 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: spent
+-- Here and in `task_spent`, $2 is NULL for an ended job.
 UPDATE bridge_delegations SET generation = generation + 1, cost = $4
- WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+ WHERE job_id = $1 AND lease_owner IS NOT DISTINCT FROM $2 AND generation = $3
 RETURNING *;
 
 -- name: task_spent
@@ -281,7 +282,7 @@ WITH known AS (
 )
 UPDATE bridge_delegations AS d
    SET generation = generation + 1, cost_task = $4, cost = d.cost + greatest(0, increase)
-  FROM known WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+  FROM known WHERE job_id = $1 AND lease_owner IS NOT DISTINCT FROM $2 AND generation = $3
 RETURNING d.*;
 
 -- name: poll_failed

@@ -108,6 +108,27 @@ async def test_six_running_tasks_all_stop_at_the_agents_budget(chat, shown):
         assert not await chat.ledger.fetchval(f"SELECT count(*) FROM {table}")
 
 
+@pytest.mark.parametrize(
+    "last",
+    [pytest.param({"micros": 3_000_000, "billed_micros": 3_000_000}, marks=quick), {"cost": 3}],
+)
+async def test_a_slow_stop_is_charged_its_last_cost(chat, shown, last):
+    await start(chat, scout={"daily_cost_max": 3}, retry_max_s=0.02, claim_interval_s=0.05)
+    (room,) = await start_in_rooms(chat, "task inf a")
+    shown["a"] = {"micros": 1_000_000} if "micros" in last else {"cost": 1}
+    await wait_for_spent(chat, 1)
+    shown["a"]["cost_pending"] = True
+    await chat.write("@scout !stop", room=room)
+    await chat.wait_for_post("may still run", room)
+    await chat.wait_for_row(IDLE)
+    shown["a"] = last
+    await chat.wait_for_row("SELECT count(cancel_due_at) = 0 FROM bridge_delegations")
+    assert await chat.ledger.fetchval(f"{SPENT} WHERE payer = $1 AND NOT unprompted", ALICE) == 3
+    assert await chat.ledger.fetchval("SELECT sum(cost) FROM bridge_task_costs") == 3
+    outcome = "agent_budget_exhausted" if "micros" in last else "answered"
+    assert await chat.ask("task 0 b", room=DIRECT) == outcome
+
+
 @quick
 async def test_the_daily_limit_covers_only_billed_calls(chat, shown):
     await start(chat, scout={"daily_cost_max": 100})

@@ -25,7 +25,6 @@ from corral.bridge.ledger.queue.jobs import LOCKING, RELEASING, SQL, Change, Clo
 from corral.bridge.ledger.queue.steering import SteeringStore
 from corral.bridge.ports import TaskView
 from corral.core.backoff import Backoff
-from corral.core.wire.costs import TaskCost
 from corral.core.wire.status_facts import Failure
 
 Write = Callable[[Connection], Awaitable[None]]  # gets a connection with an open transaction
@@ -58,6 +57,14 @@ def failure_facts(failure: Failure) -> Change:
 def planned_retry(due_at: datetime, history: Sequence[str]) -> Change:
     """The transition that records when a job will be retried, for a commit with its result."""
     return "plan_retry", due_at, history
+
+
+def reported_cost(job: Job, view: TaskView) -> Change | None:
+    """The transition that charges what the task's cost has grown by, or None if it cannot have."""
+    if total := view.task_cost:
+        marks = (total.has_unpriced, total.is_guess)
+        return "task_spent", total.task, total.amount, *marks, total.billed_amount
+    return ("spent", view.cost) if view.cost > job.cost else None
 
 
 def owed_cancellation() -> Change:
@@ -98,7 +105,7 @@ class LeasedJob:
         self._on_change = changed
         self._due_at_claim = self.job.due_at
         self._result_at_s = -math.inf  # monotonic time just before we stored the result
-        self._recorded_total: TaskCost | None = None
+        self._recorded_cost: Change | None = None
 
     # ---- the lease
 
@@ -154,14 +161,10 @@ class LeasedJob:
 
     async def record_cost(self, view: TaskView) -> None:
         """Charge what the task's total has grown by. Recording it again changes nothing."""
-        total = view.task_cost
-        if total is None:
-            if view.cost > self.job.cost:
-                await self.change("spent", view.cost)
-        elif total != self._recorded_total:
-            marks = (total.has_unpriced, total.is_guess)
-            await self.change("task_spent", total.task, total.amount, *marks, total.billed_amount)
-            self._recorded_total = total
+        change = reported_cost(self.job, view)
+        if change and change != self._recorded_cost:
+            await self.commit(change)
+            self._recorded_cost = change
 
     async def hold_queue(self) -> None:
         """Have the messages behind the job deferred if it ends unfinished."""

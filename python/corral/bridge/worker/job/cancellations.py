@@ -18,7 +18,9 @@ from corral.bridge.a2a import content
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.queue import jobs
 from corral.bridge.ledger.queue.jobs import Job
+from corral.bridge.ledger.queue.lease import reported_cost
 from corral.bridge.ledger.transactions import audit
 from corral.bridge.worker.job import waits
 from corral.bridge.worker.job.context import JobRun, Policy
@@ -159,6 +161,7 @@ class OwedCancellations:
 
     async def _report_end(self, job: Job, view: ports.TaskView, age_s: float) -> None:
         """Tell the room how the task has ended, in the commit that drops its cancellation."""
+        await self._charge(job, view)
         fence = (job.job_id, job.cancel_due_at)
         if is_stopping(view):
             delay_s = min(max(STOP_POLL_S, age_s / 2), self.policy.retry_max_s)
@@ -173,6 +176,18 @@ class OwedCancellations:
         notice_id = ids.room_notice(NoticeKind.SCHEDULE, f"stopped {job.job_id}", job.ghost)
         await self.ledger.execute(SQL["confirm"], *fence, notice_id, storable(text))
         crashpoint(crashpoints.STOP_CONFIRMED)
+
+    async def _charge(self, job: Job, view: ports.TaskView) -> None:
+        """Charge what the task has cost since its job ended. Charging it again changes nothing."""
+        change = reported_cost(job, view)
+        if change is None:
+            return
+        name, *values = change
+        fence = (job.job_id, None, job.generation)
+        async with self.ledger.connection() as connection, connection.transaction():
+            row = await connection.fetchrow(jobs.SQL[name], *fence, *values)
+            if row and row["cost"] > job.cost:
+                await connection.execute(SQL["count_cost"], job.job_id, row["cost"] - job.cost)
 
     async def _may_send(self, job: Job) -> bool:
         """A possibly sent cancellation is repeated only to an idempotent agent."""
