@@ -485,7 +485,8 @@ def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
             return False
         if answer.state in {State.CANCELED, State.INPUT_REQUIRED}:  # the question is withdrawn
             stopped = _describe_stop(conn, row, answer)
-            _fail_stopped(conn, row, stopped, now_ms, _find_pushes(answer))
+            pushes = push_line.find_report(answer.text, status_facts.decode(answer.facts).failure)
+            _fail_stopped(conn, row, stopped, now_ms, pushes)
             return True
     if answer.phase:
         if _apply_phase(conn, row, answer, now_ms):
@@ -530,20 +531,13 @@ def _has_outrun_cancellation(row: sqlite3.Row, answer: Answer) -> bool:
 
 def _record_overtaken_result(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer) -> None:
     """Keep what stays true of a result that no client gets, because its task was cancelled."""
-    pushes = _find_pushes(answer)
+    pushes = push_line.find_report(answer.text, status_facts.decode(answer.facts).failure)
     if answer.state is State.COMPLETED:
         stopped = Stopped(started=True, actions=texts.LEFTOVERS[Leftover.TOO_LATE])
         failure = Failure(leftovers=Leftover.TOO_LATE, pushes=pushes)
         _record_stop(conn, row, stopped, StatusFacts(failure).encode())
     elif pushes:
         _record_stop(conn, row, Stopped(started=True), StatusFacts(Failure(pushes=pushes)).encode())
-
-
-def _find_pushes(answer: Answer) -> str:
-    """Return the line about the turn's pushes: a notice's fact, or the end of a reply."""
-    if failure := status_facts.decode(answer.facts).failure:
-        return failure.pushes
-    return push_line.find_report(answer.text)
 
 
 def _apply_phase(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> bool:

@@ -4,6 +4,8 @@ import re
 import unicodedata
 from typing import Final
 
+from corral.core.wire.status_facts import Failure
+
 _SIGN: Final = "🔏"
 LABEL: Final = f"{_SIGN} Corral saw:"
 NO_NEW_PUSH: Final = "No new push."
@@ -14,11 +16,13 @@ _RESEMBLANCE: Final = re.compile(rf"^[^\w\n]*{_SIGN}|corralsaw:", re.MULTILINE)
 _DECORATION: Final = re.compile(rf"[^\w\n:{_SIGN}]|_")
 
 
-def find_report(reply: str) -> str:
-    """Return the line that ends a reply if it reports pushes, or else an empty string.
+def find_report(reply: str, failure: Failure | None = None) -> str:
+    """Return the line about a turn's pushes, if any: its failure's fact, or the end of its reply.
 
     A stop can overtake a finished reply. That is then dropped, and its pushes must still be told.
     """
+    if failure:
+        return failure.pushes
     _, label, rest = reply[-LINE_MAX_BYTES:].rpartition(LABEL)
     if not label or rest.lstrip().startswith((NO_NEW_PUSH, POSTPONED)):
         return ""

@@ -63,9 +63,9 @@ async def _record_stop(run: JobRun, view: ports.TaskView) -> None:
     actions = None
     if run.job.reason is Reason.TASK_TIMEOUT:
         view = await _wait_until_stopped(run, view)
-        actions = join_paragraphs(storable(view.actions), _find_pushes(view)) or None
+        actions = join_paragraphs(storable(view.actions), _read_push_line(view)) or None
     await run.lease.record_cost(view)
-    has_untold_pushes = actions is None and bool(_find_pushes(view))
+    has_untold_pushes = actions is None and bool(_read_push_line(view))
     is_owed = is_stopping(view) or has_untold_pushes
     await run.lease.record_cancellation(is_owed=is_owed, is_sent=True, actions=actions)
 
@@ -75,12 +75,9 @@ def is_stopping(view: ports.TaskView) -> bool:
     return view.state is ports.TaskState.CANCELED and view.cost_pending
 
 
-def _find_pushes(view: ports.TaskView) -> str:
-    """Return the line about the task's pushes: a notice's fact, or the end of a reply."""
-    if view.failure:
-        return view.failure.pushes
-    text, _ = content.compose_reply(view.text, view.artifacts)
-    return push_line.find_report(text)
+def _read_push_line(view: ports.TaskView) -> str:
+    reply, _ = content.compose_reply(view.text, view.artifacts)
+    return push_line.find_report(reply, view.failure)
 
 
 async def _wait_until_stopped(run: JobRun, view: ports.TaskView) -> ports.TaskView:
@@ -167,7 +164,7 @@ class OwedCancellations:
             delay_s = min(max(STOP_POLL_S, age_s / 2), self.policy.retry_max_s)
             await self.ledger.execute(SQL["settle"], *fence, timedelta(seconds=delay_s), True)
             return
-        text = _find_pushes(view)
+        text = _read_push_line(view)
         if view.state is ports.TaskState.CANCELED:
             text = join_paragraphs(CONFIRMED, describe_leftovers(view))
         if not text:
