@@ -7,6 +7,7 @@ let
   inherit (import ../common/settings-options.nix { inherit lib; }) withoutUnset;
   gateway = import ../gateway/derived.nix { inherit lib config; };
   postgresql = import ../common/postgresql.nix { inherit lib config; };
+  budgets = lib.importJSON ../../python/corral/local/config/budgets.json;
 
   # The agent of this host's gateway that has the URL, or null.
   findServed =
@@ -25,16 +26,10 @@ let
       # The limit covers only what the agent's runner reports as counted on an API key.
       mayBeCounted = served == null || config.services.cowboy.agents.${served.name}.isolate or true;
     in
-    lib.optionalAttrs (mayBeCounted && !hasCost) { daily_cost_max = 100; }
+    lib.optionalAttrs (mayBeCounted && !hasCost) { inherit (budgets) daily_cost_max; }
     // lib.optionalAttrs (served != null && served.description != "") {
       inherit (served) description;
     };
-
-  defaultBudget = {
-    runs = 100;
-    run_time_s = 7200;
-    cost = 10;
-  };
 
   # An agent that works unattended, or for people on a forge, never runs without a budget.
   requiredBudget =
@@ -45,11 +40,11 @@ let
       hasLimit = own != null && withoutUnset own != { };
     in
     lib.optionalAttrs (served != null && gateway.needsBudget served && !hasLimit) {
-      unprompted_budget = defaultBudget;
+      inherit (budgets) unprompted_budget;
     };
 in
 rec {
-  inherit defaultBudget;
+  inherit budgets;
 
   user = "a2a-bridge";
   unit = "a2a-bridge";

@@ -84,7 +84,7 @@ let
   # The limits are defaults inside the type, so a host can change one and keep the others.
   unpromptedBudget = types.submodule {
     options = optionsOf schemas.bridge.unprompted_budget.settings { };
-    config = recommend derived.defaultBudget;
+    config = recommend derived.budgets.unprompted_budget;
   };
 
   settings = types.submodule {

@@ -20,8 +20,8 @@ SHIM = ROOT / "tests" / "nix" / "shim"
 SAMPLES = ROOT / "tests" / "nix" / "samples"
 PRESETS = ROOT / "python" / "corral" / "runner" / "vendors" / "presets.json"
 PACKAGE = (ROOT / "python" / "pyproject.toml", ROOT / "python" / "corral" / "__init__.py")
-UNATTENDED = ROOT / "python" / "corral" / "local" / "config" / "unattended.json"
-TABLES = (PRESETS, PRESETS.with_name("providers.json"), PRESETS.parent / "modes.json", UNATTENDED)
+DEFAULTS = sorted((ROOT / "python" / "corral" / "local" / "config").glob("*.json"))
+TABLES = (PRESETS, PRESETS.with_name("providers.json"), PRESETS.parent / "modes.json", *DEFAULTS)
 READABLE = (*TABLES, *PACKAGE, ROOT / "modules", ROOT / "services", EXAMPLES, SAMPLES, SHIM)
 MISSING = (
     "nix-instantiate is not on PATH, so nothing can be said about the Nix files; install it with: "

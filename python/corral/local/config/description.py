@@ -36,7 +36,7 @@ BRIDGE_DEFAULTS: Final[Mapping[str, Any]] = {
     "agent_share": 0.75,
     "encryption": True,
     "operator": USER,
-    "unprompted_budget": {"runs": 100, "run_time_s": 7_200, "cost": 10},
+    "unprompted_budget": spending.DEFAULT_BUDGETS["unprompted_budget"],
 }
 # A schedule or webhook also defaults to the first agent and the trial room.
 SCHEDULE_DEFAULTS: Final[Mapping[str, Any]] = {"owner": USER}

@@ -1,6 +1,8 @@
 """The default limits on what an agent spends, and what a start says about them."""
 
+import json
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any, Final
 
 from corral.core.diagnosis.findings import Finding
@@ -8,7 +10,8 @@ from corral.local.stack.findings import brief
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.spending import countable
 
-DAILY_COST_MAX: Final = 100
+# The NixOS modules read it too.
+DEFAULT_BUDGETS: Final = json.loads(Path(__file__).with_name("budgets.json").read_bytes())
 
 
 def add_daily_limit(
@@ -20,7 +23,7 @@ def add_daily_limit(
     """
     may_be_counted = is_isolated or "url" in entry
     if may_be_counted and _find_budget_cost(entry, bridge) is None:
-        return {"daily_cost_max": DAILY_COST_MAX, **entry}
+        return {"daily_cost_max": DEFAULT_BUDGETS["daily_cost_max"], **entry}
     return dict(entry)
 
 
