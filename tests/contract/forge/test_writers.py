@@ -10,6 +10,7 @@ import pytest
 from corral.local.starting import reachability
 from corral.runner.follow.writer_checks import WriterChecks
 from corral.runner.forge.api.client import ForgeError
+from corral.runner.forge.facts import Renderer
 from corral.runner.forge.setup import writer_check_main
 from corral.runner.network.plan import ForgePlan
 from tests.contract.forge.test_forge_facts import CI, GITHUB, GITLAB, gitea, on, server
@@ -97,6 +98,17 @@ def test_from_gitea_29_only_the_permission_proves_a_writer(server):
     assert judge() == [None, None, False]
     server.is_admin = True
     assert judge() == [True, False, False]
+
+
+@on(pytest.param(ForgejoMock, marks=pytest.mark.suite("quick")))
+def test_a_forgejo_without_its_suffix_is_no_new_gitea(server):
+    server.is_admin = False
+    for server.version in ("7.0.5", "16.0.2", "27.1.0"):  # as nixpkgs builds it
+        assert ask(server, "read_release") == (), server.version
+        assert ask(server, "find_renderer") is Renderer.FORGEJO
+        assert ask(server, "knows_writers")
+    for server.version in ("1.27.3", "28.0.0"):
+        assert ask(server, "find_renderer") is Renderer.GITEA
 
 
 @on(FORGEJO)

@@ -49,7 +49,8 @@ _VERDICTS: Final = {
     "REQUEST_CHANGES": ReviewVerdict.CHANGES_REQUESTED,
 }
 _GITEA_VERSION: Final = re.compile(r"v?([1-9]\d{0,3})\.(\d{1,4})\.(\d{1,4})")
-_FORGEJO_VERSION: Final = re.compile(r"[+~-]gitea-1\.\d")
+# Some builds, such as nixpkgs', lack the suffix. Gitea's own numbers skip from 1 to 28.
+_FORGEJO_VERSION: Final = re.compile(r"[+~-]gitea-1\.\d|^v?(?:[2-9]|1\d|2[0-7])\.\d+\.\d")
 _JOB_PAGE: Final = re.compile(r"(/actions/runs/\d+)/jobs/(\d+)$")
 _TRIGGER_SUFFIX: Final = re.compile(r" \(\w+\)$")
 _PULL_SUFFIX: Final = re.compile(r" \(pull_request\w*\)$")
@@ -137,8 +138,7 @@ class Gitea(Forge):
     async def _has_classic_assignees(self) -> bool:
         """Whether the assignees are known to be exactly the writers and the teams' members.
 
-        That holds for Forgejo, whose version ends like `+gitea-1.22.0`. Gitea 29 adds read-only
-        collaborators, and hides some teams.
+        That holds for Forgejo. Gitea 29 adds read-only collaborators, and hides some teams.
         """
         release = await self.read_release()
         if _FORGEJO_VERSION.search(self._version or ""):
