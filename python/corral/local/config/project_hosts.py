@@ -18,12 +18,16 @@ from corral.runner.sandbox.confinement import Sandbox
 def describe_tokens(agent: OwnAgent, reach: Reach) -> Iterator[str]:
     """Say where each project's token goes, and which of its remotes the agent cannot reach."""
     allowed = _list_allowed_with_token(agent, reach)
-    for project, forge in agent.forges.items():
-        if forge.problem:  # the project's own check reports it
-            continue
+    # The project's own check reports a problem.
+    forges = {project: forge for project, forge in agent.forges.items() if not forge.problem}
+    places: dict[str, list[str]] = {}
+    for forge in forges.values():
+        names = (forge.repository, *(forge.upstream_urls or ()))
+        places.setdefault(forge.variable, []).extend(f"{forge.url}/{name}" for name in names)
+    for variable, urls in places.items():
+        yield f"{variable} stays outside, and goes only to {' and '.join(dict.fromkeys(urls))}."
+    for project, forge in forges.items():
         upstreams = forge.upstream_urls or {}
-        places = [f"{forge.url}/{repository}" for repository in (forge.repository, *upstreams)]
-        yield f"{forge.variable} stays outside, and goes only to {' and '.join(places)}."
         yield f"{project} opens no host. {describe_reads(forge.repository, upstreams)}."
         path = Path(agent.runner["projects"][project]["path"])
         with contextlib.suppress(CorralError, OSError):  # the project's own check reports it

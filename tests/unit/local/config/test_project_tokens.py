@@ -238,6 +238,14 @@ def test_a_remote_without_a_token_opens_its_host_only_elsewhere(configure, shop,
     assert "plain has no token, so its remotes open github.com:22, except in projects" in told
 
 
+def test_a_shared_token_has_one_line_with_all_its_places(configure, shop, capsys):
+    script = "git clone -q . ../cart; git -C ../cart remote set-url origin git@github.com:acme/cart"
+    run_script(script, shop)
+    _, told = read_start(configure, capsys, "--project=cart=~/cart --project-token=cart=SHOP_TOKEN")
+    assert told.count("SHOP_TOKEN stays outside") == 1
+    assert "only to https://github.com/acme/shop and https://github.com/acme/cart." in told
+
+
 def test_the_flag_sets_a_check_with_its_own_equals_signs(configure, shop):
     flags = f"{FLAGS} --project-check=shop=CI=1&&./test {AGENT}"
     agent = configure(flags).description.agents["scout"]
