@@ -206,16 +206,20 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
 
 @cli.command()
 @click.option("--attention", is_flag=True, help="Only those that need a person.")
-@click.option("--state", type=click.Choice([state.value for state in State]))
-@click.option("--origin", type=click.Choice(ORIGINS))
-@click.option("--agent", metavar="NAME")
-@click.option("--sender", metavar="ID")
+@click.option(
+    "--state", type=click.Choice([state.value for state in State]), help="Only those in this state."
+)
+@click.option("--origin", type=click.Choice(ORIGINS), help="Only those that came this way.")
+@click.option("--agent", metavar="NAME", help="Only those to this agent.")
+@click.option("--sender", metavar="ID", help="Only those from this sender.")
 @click.option("--search", metavar="TEXT", help="Part of a name, or an issue's number.")
 @click.option(
     "--room", metavar="ROOM", help="A Matrix room's id or name, an A2A context or a channel."
 )
-@click.option("--since", metavar="TIME", help="An age such as 12h, or an ISO 8601 time.")
-@click.option("--until", metavar="TIME", help="Like --since.")
+@click.option(
+    "--since", metavar="TIME", help="Only later ones: an age such as 12h, or an ISO 8601 time."
+)
+@click.option("--until", metavar="TIME", help="Only earlier ones; written like --since.")
 @click.option("--limit", metavar="N", help=f"Page size, up to {PAGE_MAX}. Default: {PAGE_DEFAULT}.")
 @click.option("--cursor", help="Continue after the page that printed this cursor.")
 @dir_option
@@ -355,7 +359,11 @@ def check_host(output: Output, within_s: float) -> None:
 @cli.command()
 @dir_option
 @click.option(
-    "--port", type=click.IntRange(0, 65_535), default=0, help="Default: any free port.", metavar="N"
+    "--port",
+    type=click.IntRange(0, 65_535),
+    default=0,
+    help="The port to listen on. Default: any free one.",
+    metavar="N",
 )
 @timeout_option
 def console(chosen: tuple[Path, ...], port: int, within_s: float) -> None:

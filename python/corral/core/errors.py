@@ -9,7 +9,10 @@ from typing import ClassVar
 
 
 class CorralError(Exception):
-    """Base of all errors. `ids` names the affected objects, for example `{"turn_id": "…"}`."""
+    """An unexpected failure that has no code of its own.
+
+    This is the base of all errors. `ids` names the affected objects, such as `{"turn_id": "…"}`.
+    """
 
     code: ClassVar[str] = "internal"
     exit_code: ClassVar[int] = 1
@@ -70,7 +73,7 @@ class ForeignDatabaseError(StorageError):
 
 
 class GuardError(CorralError):
-    """A guarded UPDATE did not match exactly one row: the stored state was unexpected."""
+    """The stored state was unexpected: a guarded UPDATE did not match exactly one row."""
 
     code: ClassVar[str] = "guard_failed"
     exit_code: ClassVar[int] = 70

@@ -118,7 +118,7 @@ _Transcriber = Annotated[
         description="Command that gets an audio file's path as its last argument, and prints the "
         "text. An empty list says that the agent reads audio files itself."
     ),
-    Flag("--transcriber", "for voice notes; gets a path", metavar="COMMAND"),
+    Flag("--transcriber", "transcribe voice notes with this; it gets a path", metavar="COMMAND"),
 ]
 _TranscriberVariables = Annotated[
     tuple[Text, ...],
@@ -295,7 +295,7 @@ class Project(_Model):
         Literal["github", "gitlab", "gitea"] | None,
         Flag(
             "--project-forge",
-            "for a token on your own server: github, gitlab or gitea, which includes Forgejo",
+            "the kind of your own git server: github, gitlab or gitea, which includes Forgejo",
             metavar="NAME=KIND",
         ),
     ] = Field(default=None, description="For a token on your own server. Forgejo is `gitea`.")
@@ -348,7 +348,8 @@ class AcpRunner(_Model):
         default=65_536, ge=1, le=PAYLOAD_CEILING_BYTES, description="A longer reply becomes a file."
     )
     permissions: Annotated[
-        Literal["ask", "deny", "allow"], Flag("--permissions", "for ACP tool calls (default: ask)")
+        Literal["ask", "deny", "allow"],
+        Flag("--permissions", "ask about, deny or allow an ACP agent's tool calls (default: ask)"),
     ] = Field(
         default="ask", description="Ask the sender about each permission request, or decide all."
     )
@@ -362,7 +363,7 @@ class AcpRunner(_Model):
         default=600, ge=1, le=86_400, description="An idle agent process is stopped after this."
     )
     background_timeout_s: Annotated[
-        int, Flag("--background-timeout", "stop ACP background work after this", metavar="S")
+        int, Flag("--background-timeout", "stop ACP background work after S seconds", metavar="S")
     ] = Field(
         default=14_400,
         ge=1,
@@ -387,7 +388,7 @@ class AcpRunner(_Model):
         bool, Flag("--allow-always", 'let a sender answer "always" to a tool call')
     ] = Field(default=False, description='Let a sender answer "always" to a permission request.')
     auto_continue: Annotated[
-        bool, Flag("--auto-continue", "continue after a limit, outage or kill")
+        bool, Flag("--auto-continue", "continue a task after a usage limit, outage or kill")
     ] = Field(
         default=False,
         description="Let the bridge retry a request by itself: after a limit, an outage of "
@@ -412,7 +413,8 @@ class AcpRunner(_Model):
         default_factory=dict, max_length=64, description="Projects that senders may choose."
     )
     default_project: Annotated[
-        Name | None, Flag("--default-project", "where new conversations start", metavar="NAME")
+        Name | None,
+        Flag("--default-project", "the project in which new conversations start", metavar="NAME"),
     ] = Field(
         default=None,
         description="Project of a new conversation; null starts it in `working_directory`.",

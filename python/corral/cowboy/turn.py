@@ -16,7 +16,7 @@ ANSWER_KEY_SUFFIX = b"\0"  # no channel contains NUL
 
 
 class TransitionError(CorralError):
-    """A transition that the state table forbids. This is always an internal error."""
+    """A turn's change of state is forbidden. This is always an internal error."""
 
     code = "transition_invalid"
     exit_code = 70

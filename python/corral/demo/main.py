@@ -475,7 +475,9 @@ def parse(argv: Sequence[str]) -> Settings:
     )
     parser.add_argument("--json", action="store_true", help="print all counts as JSON")
     parser.add_argument(
-        "--server", choices=["redis", "valkey"], help="default: the first one found"
+        "--server",
+        choices=["redis", "valkey"],
+        help="the server to run; default: the first one found",
     )
     parser.add_argument("--keep", type=Path, default=KEEP_IN, help="where a failed run is kept")
     parser.add_argument(

@@ -13,21 +13,29 @@ class GatewayError(CorralError):
 
 
 class ParseError(GatewayError):
+    """The body is not valid JSON."""
+
     code: ClassVar[str] = "parse_error"
     rpc_code: ClassVar[int] = -32700
 
 
 class InvalidRequestError(GatewayError):
+    """The body is not a JSON-RPC 2.0 request with a method and an id."""
+
     code: ClassVar[str] = "invalid_request"
     rpc_code: ClassVar[int] = -32600
 
 
 class MethodNotFoundError(GatewayError):
+    """The gateway has no method of that name."""
+
     code: ClassVar[str] = "method_not_found"
     rpc_code: ClassVar[int] = -32601
 
 
 class InvalidParamsError(GatewayError):
+    """A parameter is missing or invalid. A blank message is invalid too."""
+
     code: ClassVar[str] = "invalid_params"
     rpc_code: ClassVar[int] = -32602
 
@@ -39,20 +47,28 @@ class MessageConflictError(InvalidParamsError):
 
 
 class AttachmentsTooLargeError(InvalidParamsError):
+    """The message has too many attachments, or they exceed `GATEWAY_ATTACHMENTS_MAX_BYTES`."""
+
     code: ClassVar[str] = "attachments_too_large"
 
 
 class TaskNotFoundError(GatewayError):
+    """There is no such task, or it belongs to another client."""
+
     code: ClassVar[str] = "task_not_found"
     rpc_code: ClassVar[int] = -32001
 
 
 class TaskNotCancelableError(GatewayError):
+    """The task has already finished."""
+
     code: ClassVar[str] = "task_not_cancelable"
     rpc_code: ClassVar[int] = -32002
 
 
 class PushUnsupportedError(GatewayError):
+    """The gateway sends no push notifications."""
+
     code: ClassVar[str] = "push_unsupported"
     rpc_code: ClassVar[int] = -32003
 
@@ -65,6 +81,8 @@ class ExtendedCardError(GatewayError):
 
 
 class UnsupportedOperationError(GatewayError):
+    """The task's state does not allow this, such as an answer when it has no question."""
+
     code: ClassVar[str] = "unsupported_operation"
     rpc_code: ClassVar[int] = -32004
 
@@ -82,11 +100,15 @@ class NotTheAskerError(UnsupportedOperationError):
 
 
 class ContentTypeError(GatewayError):
+    """The body's content type is not JSON, or a part is of a kind that is not accepted."""
+
     code: ClassVar[str] = "content_type_unsupported"
     rpc_code: ClassVar[int] = -32005
 
 
 class VersionError(GatewayError):
+    """The A2A version is neither 1.0 nor 0.3, or the method belongs to the other one."""
+
     code: ClassVar[str] = "version_unsupported"
     rpc_code: ClassVar[int] = -32009
 

@@ -130,7 +130,9 @@ def doctor(output: Output) -> int:
 @cli.command()
 @click.argument("any_id", metavar="[ID]", required=False)
 @click.option("--all", "every", is_flag=True, help="Include finished tasks.")
-@click.option("--limit", type=click.IntRange(1, 10_000), default=50, show_default=True)
+@click.option(
+    "--limit", type=click.IntRange(1, 10_000), default=50, show_default=True, help="Maximum rows."
+)
 @json_option
 @click.pass_obj
 def tasks(output: Output, any_id: str | None, every: bool, limit: int) -> None:

@@ -34,7 +34,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
         type=Path,
         help="default: the one that was started in this directory, or the service",
     )
-    add("--agent", help="default: your own agent, the demo's, or a host's first")
+    add("--agent", help="who gets it; default: your own agent, the demo's, or a host's first")
     add("--answer", help="answer the agent's questions with this text")
     add("--cancel", action="store_true", help="cancel once the placeholder appears")
     add("--timeout-s", type=float, default=600.0, help="time to wait for a reply (default: 600)")

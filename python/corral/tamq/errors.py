@@ -42,7 +42,7 @@ class UnauthorizedError(TamqError):
 
 
 class InvalidRequestError(TamqError):
-    """A frame or a field that the protocol does not allow."""
+    """The protocol does not allow this frame, or one of its fields."""
 
     code: ClassVar[str] = "invalid_request"
     exit_code: ClassVar[int] = 64

@@ -38,9 +38,9 @@ def render_commands(program):
     """List a service's commands with their flags. `--help` has the details."""
     lines = []
     for words, command in leaves((program,), PROGRAMS[program]):
-        flags = ", ".join(f"`{option.opts[0]}`" for option in list_click_options(command))
-        line = f"- `{spell_usage(words, command)}`: {summarize_command(command)}"
-        lines.append(f"{line} Options: {flags}.\n" if flags else f"{line}\n")
+        lines.append(f"- `{spell_usage(words, command)}`: {summarize_command(command)}\n")
+        options = list_click_options(command)
+        lines += [f"    - `{spell_option(one)}`: {describe_option(one)}\n" for one in options]
     return "".join(lines)
 
 
@@ -93,10 +93,11 @@ def list_options(actions):
     for action in actions:
         if isinstance(action, argparse._SubParsersAction):
             rows += [(one.dest, one.help) for one in action._choices_actions]
-        elif key := KEY_OF_FLAG.get(next(iter(action.option_strings), "")):
-            rows.append((spell_argument(action), f"[`{key}`](settings.md#sourcesjson)"))
         elif action.dest != "help" and action.help != argparse.SUPPRESS:
-            rows.append((spell_argument(action), (action.help or "") % vars(action)))
+            meaning = (action.help or "") % vars(action)
+            if key := KEY_OF_FLAG.get(next(iter(action.option_strings), "")):
+                meaning += f". Sets [`{key}`](settings.md#sourcesjson)."
+            rows.append((spell_argument(action), meaning))
     return rows
 
 
@@ -142,7 +143,7 @@ def summarize_command(command):
 def list_click_options(command):
     """Each page says once what --json does."""
     options = [one for one in command.params if isinstance(one, click.Option)]
-    return [one for one in options if "--json" not in one.opts]
+    return [one for one in options if "--json" not in one.opts and not one.hidden]
 
 
 def spell_usage(words, command):
@@ -162,6 +163,8 @@ def spell_option(option):
     if isinstance(option.type, click.Choice):
         return f"{flags} " + "|".join(str(choice) for choice in option.type.choices)
     if isinstance(option.type, click.IntRange):
+        if option.type.max is None:
+            return f"{flags} N"
         return f"{flags} {option.type.min}..{option.type.max}"
     return f"{flags} {option.metavar or option.type.name.upper()}"
 

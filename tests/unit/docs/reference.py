@@ -4,6 +4,7 @@ import importlib
 import json
 import pkgutil
 import re
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ from corral.cowboy.config_schema import json_schema
 from corral.cowboy.daemon import metrics as gauges
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.source_faults import ANOMALIES
+from corral.gateway import errors as gateway_errors
 from corral.gateway import metrics as gateway_metrics
 from corral.gateway.settings import GatewaySettings
 from corral.tamq import domain
@@ -39,13 +41,6 @@ PART = re.compile(
 # The sentences at the end of a notice that tell its reader what to do.
 ADVICE = re.compile(
     r"(?<=\.) (Ask|Check|For|If|Invite|Let|Please|Raise|Reply|Send|To|Try|Use|Verify) .*"
-)
-# Reasons whose notice says no more than their code.
-PLAIN_REASON = re.compile(
-    r"attachment_\w+|queue_\w+|nothing_to_\w+|\w+_(budget_exhausted|rate_limited|not_allowed)"
-    r"|(task|run)_failed|(task_)?canceled|task_rejected|message_too_old|result_too_large"
-    r"|reply_undeliverable|retries_exhausted|room_encrypted|key_withheld|device_unverified"
-    r"|identity_changed|unencrypted|undecryptable|not_the_asker|answer_unclear|input_timeout"
 )
 TUNING = "**Tuning.** Most deployments keep these defaults."
 TUNING_ROWS_MIN = 5  # fewer need no table of their own
@@ -182,19 +177,20 @@ def _name_choices(value: dict[str, Any], definitions: dict[str, Any]) -> str:
 
 
 def render_cowboy_errors() -> str:
-    return tabulate_codes({code: exit_code(kind) for code, kind in error_classes().items()})
+    return tabulate_codes(error_classes())
 
 
-def tabulate_codes(statuses: dict[str, int]) -> str:
-    """List error codes by exit status. Each error's own message explains it."""
+def tabulate_codes(kinds: Mapping[str, type[CorralError]]) -> str:
     rows = [
-        [
-            str(status),
-            ", ".join(f"`{code}`" for code in sorted(statuses) if statuses[code] == status),
-        ]
-        for status in sorted(set(statuses.values()))
+        [f"`{code}`", str(exit_code(kinds[code])), explain_error(kinds[code])]
+        for code in sorted(kinds)
     ]
-    return table(["exit status", "codes"], rows)
+    return table(["code", "exit status", "meaning"], rows)
+
+
+def explain_error(kind: type[CorralError]) -> str:
+    """The first paragraph of the class's own docstring is for users."""
+    return " ".join((kind.__doc__ or "").partition("\n\n")[0].split())
 
 
 def exit_code(kind: type[CorralError]) -> int:
@@ -249,14 +245,7 @@ def render_bridge_notices() -> str:
     sections = []
     for state in dict.fromkeys(TERMINAL_STATE_OF[reason] for reason in NOTICES):
         reasons = [reason for reason in NOTICES if TERMINAL_STATE_OF[reason] is state]
-        plain = [reason for reason in reasons if PLAIN_REASON.fullmatch(reason.value)]
-        lines = [
-            f"- `{reason.value}`: {ADVICE.sub('', NOTICES[reason])}\n"
-            for reason in reasons
-            if reason not in plain
-        ]
-        if plain:
-            lines.append(f"- Also {', '.join(f'`{reason.value}`' for reason in plain)}.\n")
+        lines = [f"- `{reason.value}`: {ADVICE.sub('', NOTICES[reason])}\n" for reason in reasons]
         sections.append(f"## `{state.value}`\n\n{''.join(lines)}")
     return "\n".join(sections)
 
@@ -272,13 +261,27 @@ def render_chat_commands() -> str:
     return table(["Command", "Effect", "For"], rows)
 
 
+def list_gateway_errors() -> list[type[gateway_errors.GatewayError]]:
+    base = gateway_errors.GatewayError
+    kinds = [one for one in vars(gateway_errors).values() if isinstance(one, type)]
+    return [kind for kind in kinds if issubclass(kind, base) and kind is not base]
+
+
+def render_gateway_errors() -> str:
+    rows = [
+        [f"`{kind.code}`", str(kind.rpc_code).replace("-", "−"), explain_error(kind)]
+        for kind in list_gateway_errors()
+    ]
+    return table(["reason", "code", "meaning"], rows)
+
+
 def render_tamq_states() -> str:
     lines = (domain.__doc__ or "").splitlines()
     return "\n".join(line for line in lines if line.startswith("|")) + "\n"
 
 
 def render_tamq_errors() -> str:
-    codes = tabulate_codes({code: kind.exit_code for code, kind in CODES.items()})
+    codes = tabulate_codes(CODES)
     retryable = " and ".join(f"`{code}`" for code in sorted(CODES) if CODES[code].retryable)
     return f"{codes}\nOnly {retryable} are retryable.\n"
 
@@ -306,6 +309,7 @@ PARTS = {
     "corral-commands": render_corral,
     "errors": render_cowboy_errors,
     "faults": render_faults,
+    "gateway-errors": render_gateway_errors,
     "gateway-metrics": render_gateway_metrics,
     "gateway-settings": lambda: render_settings(
         GatewaySettings, "GATEWAY", RedisSettings.model_fields

@@ -84,6 +84,36 @@ def test_the_page_of_corral_names_every_option_in_its_help(capsys):
     assert options - set(re.findall(r"--[a-z0-9-]+", page)) == set()
 
 
+def is_sentence(text):
+    """A link or a default alone explains nothing."""
+    words = re.sub(r"(?i)\bdefault:.*|(\bsets )?\[`\w+`\]\(.*?\)", "", text)
+    return len(re.findall(r"[A-Za-z][\w'-]*", words)) >= 2
+
+
+def test_every_flag_has_its_own_sentence():
+    pages = [commands.render_corral(), *map(commands.render_commands, commands.PROGRAMS)]
+    for page in pages:
+        assert "Options: `" not in page
+        rows = re.findall(r"(?m)^ *- (`-.*?`)(?:: (.*))?$", page)
+        assert len(rows) > 10
+        assert [flags for flags, text in rows if not is_sentence(text)] == []
+
+
+def test_every_error_code_has_its_own_sentence():
+    codes = {
+        "errors": reference.error_classes(),
+        "tamq-errors": reference.CODES,
+        "gateway-errors": [kind.code for kind in reference.list_gateway_errors()],
+        "bridge-notices": [reason.value for reason in reference.NOTICES],
+    }
+    for part, expected in codes.items():
+        rows = re.findall(
+            r"(?m)^[|-] `(\w+)`(?:: | \|.*\| )(.+\.)(?: \|)?$", reference.PARTS[part]()
+        )
+        assert sorted(code for code, _ in rows) == sorted(expected), part
+        assert len({text for _, text in rows}) == len(rows), part
+
+
 def test_the_common_options_are_listed_under_up():
     page = (reference.PAGES / "corral-cli.md").read_text()
     section = page.partition("### `corral up`")[2].partition("###")[0]

@@ -68,7 +68,9 @@ def jobs() -> None:
     multiple=True,
     help="Show only these states. Default: open, ambiguous and dead jobs.",
 )
-@click.option("--limit", type=click.IntRange(1, LIST_MAX), default=50, show_default=True)
+@click.option(
+    "--limit", type=click.IntRange(1, LIST_MAX), default=50, show_default=True, help="Maximum rows."
+)
 @json_option
 @click.pass_obj
 def list_jobs(output: Output, states: tuple[str, ...], limit: int) -> None:

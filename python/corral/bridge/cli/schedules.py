@@ -16,7 +16,9 @@ def schedules() -> None:
 
 @schedules.command("list")
 @click.option("--all", "ended", is_flag=True, help="Also show those that have ended.")
-@click.option("--limit", type=click.IntRange(1, LIST_MAX), default=50, show_default=True)
+@click.option(
+    "--limit", type=click.IntRange(1, LIST_MAX), default=50, show_default=True, help="Maximum rows."
+)
 @json_option
 @click.pass_obj
 def list_schedules(output: Output, ended: bool, limit: int) -> None:

@@ -26,7 +26,10 @@ _BUSY: Final = (
 
 
 class BodyError(CorralError):
-    """A request body was refused. `status` is the HTTP status: 400, 408, 413 or 503."""
+    """An HTTP request's body was malformed, too slow or too large, or the server had no room.
+
+    `status` is the HTTP status: 400, 408, 413 or 503.
+    """
 
     code: ClassVar[str] = "body_refused"
 

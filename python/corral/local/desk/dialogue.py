@@ -80,9 +80,9 @@ def build_parser(command: str, description: str) -> argparse.ArgumentParser:
         prog=f"{hints.program()} {command}", description=description, allow_abbrev=False
     )
     add = parser.add_argument
-    add("id", nargs="?", metavar="ID", help="from the list, or its start; default: ask")
+    add("id", nargs="?", metavar="ID", help="an id from the list, or its start; default: ask")
     add("--list", action="store_true", help="only print the list")
-    add("--agent", metavar="NAME", help="default: every Claude and Codex agent")
+    add("--agent", metavar="NAME", help="only this agent; default: every Claude and Codex agent")
     add("--dir", type=Path, help="default: the deployment of this directory, or the service")
     return parser
 

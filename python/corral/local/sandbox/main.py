@@ -142,7 +142,7 @@ def main(argv: Sequence[str]) -> int:
     )
     add = parser.add_argument
     add("--dir", type=Path, help="default: the deployment of this directory, or the service")
-    add("--agent", metavar="NAME", help="default: the only one with a sandbox")
+    add("--agent", metavar="NAME", help="whose sandbox; default: the only agent that has one")
     add(
         "--project",
         metavar="NAME",

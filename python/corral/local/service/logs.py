@@ -59,10 +59,22 @@ def main(argv: Sequence[str]) -> int:
         allow_abbrev=False,
     )
     add = parser.add_argument
-    add("names", nargs="*", metavar="PROCESS", help="such as bridge or runner (default: all)")
+    add(
+        "names",
+        nargs="*",
+        metavar="PROCESS",
+        help="whose log, such as bridge or runner (default: all)",
+    )
     add("--dir", type=Path, help="default: the deployment of this directory, or the service")
     add("-f", "--follow", action="store_true", help="print new lines until Ctrl-C")
-    add("-n", "--lines", type=int, default=20, metavar="N", help="per log (default: %(default)s)")
+    add(
+        "-n",
+        "--lines",
+        type=int,
+        default=20,
+        metavar="N",
+        help="lines per log (default: %(default)s)",
+    )
     try:
         given = parser.parse_intermixed_args(argv)
         directory = find_deployment(given.dir)

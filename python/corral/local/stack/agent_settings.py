@@ -64,7 +64,12 @@ class IsolationSettings:
         Flag("--isolate", "--sandbox with a closed network and a hidden API key", negatable=True),
     ] = False
     allowed_hosts: Annotated[
-        Sequence[str], Flag("--allow-host", "for --isolate; repeatable", metavar="HOST[:PORT]")
+        Sequence[str],
+        Flag(
+            "--allow-host",
+            "let it reach this host under --isolate; repeatable",
+            metavar="HOST[:PORT]",
+        ),
     ] = ()
     ask_for_hosts: bool = True
     owner: str = ""

@@ -72,7 +72,7 @@ def build_parser(command_name: str) -> argparse.ArgumentParser:
         type=Path,
         help="where the data is kept (default: under ~/.local/state/corral)",
     )
-    add("--print-dir", action="store_true", help="print that directory and exit")
+    add("--print-dir", action="store_true", help="print the data directory and exit")
     add("--config", type=Path, metavar="FILE", help="use this corral.toml, now and from now on")
     add("--check", action="store_true", help="validate and print the configuration, and exit")
     add("--service", action="store_true", help="print no secrets or replies")
@@ -84,9 +84,18 @@ def build_parser(command_name: str) -> argparse.ArgumentParser:
     _add_account_options(parser)
     _add_gateway_options(parser)
     add = parser.add_argument_group("without Matrix").add_argument
-    add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
+    add(
+        "processes",
+        nargs="*",
+        metavar="PROCESS",
+        help="start only redis, runner or daemon (default: all)",
+    )
     add("--agent", default=AGENT_NAME, help="a built-in agent (default: %(default)s)")
-    add("--server", choices=["redis", "valkey"], help="default: the first one found")
+    add(
+        "--server",
+        choices=["redis", "valkey"],
+        help="the server to run; default: the first one found",
+    )
     return parser
 
 
@@ -209,7 +218,11 @@ def _add_matrix_options(parser: argparse.ArgumentParser) -> None:
         help="a bridge setting as JSON or text, such as unprompted_budget.runs=500 or "
         "webhooks.NAME.auth=gitea",
     )
-    add("--synapse-database", choices=SYNAPSE_DATABASES, help="default: the last one, or sqlite")
+    add(
+        "--synapse-database",
+        choices=SYNAPSE_DATABASES,
+        help="where Synapse stores its data; default: as last time, or sqlite",
+    )
 
 
 def _add_account_options(parser: argparse.ArgumentParser) -> None:
@@ -222,7 +235,12 @@ def _add_account_options(parser: argparse.ArgumentParser) -> None:
     add_secret("--password-file", type=Path, metavar="FILE", help="the account's password")
     add_secret("--token-file", type=Path, metavar="FILE", help="an access token instead")
     add("--take-over", action="store_true", help="take the accounts from another deployment, once")
-    add("--homeserver", type=_parse_url, metavar="URL", help="default: from .well-known")
+    add(
+        "--homeserver",
+        type=_parse_url,
+        metavar="URL",
+        help="the account's server; default: from .well-known",
+    )
     add(
         "--replace-cross-signing",
         action="append",
@@ -241,7 +259,7 @@ def _add_gateway_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--tls",
         action=argparse.BooleanOptionalAction,
-        help="on by default; --no-tls is for a private network",
+        help="encrypt that connection (default); --no-tls is for a private network",
     )
 
 
