@@ -33,7 +33,7 @@ COLOURS: Final = {"ok": "green", "warn": "yellow", "bad": "red"}
 HELP_SECTIONS: Final = {
     "Run an agent": ("up", "say", "service", "handoff", "resume", "sandbox", "clones", "demo"),
     "Find a problem": ("status", "doctor", "logs", "messages", "trace", "console"),
-    "Maintain": ("backup", "restore", "dismiss", "check-host"),
+    "Maintain": ("add-user", "backup", "restore", "dismiss", "check-host"),
 }
 LOCAL_MODULES: Final = {
     "up": "corral.local.up",
@@ -43,6 +43,7 @@ LOCAL_MODULES: Final = {
     "handoff": "corral.local.desk.handoff",
     "resume": "corral.local.desk.resume",
     "sandbox": "corral.local.sandbox.main",
+    "add-user": "corral.local.add_user",
     "demo": "corral.demo.main",
 }
 HELP_EPILOG: Final = """\
@@ -543,6 +544,7 @@ cli.add_command(LocalCommand("handoff", help="Continue a terminal's session in y
 cli.add_command(LocalCommand("resume", help="Open a chat's conversation in this terminal."))
 cli.add_command(LocalCommand("sandbox", help="Log in or run a command in an agent's sandbox."))
 cli.add_command(LocalCommand("service", help="Start a local deployment at boot, with systemd."))
+cli.add_command(LocalCommand("add-user", help="Create an account on the local Matrix server."))
 for _command in (backup_commands.backup, backup_commands.restore):
     cli.add_command(_command)
 

@@ -3,6 +3,7 @@
 Imports go down this list only. The contract in `pyproject.toml` has the exact order.
 
     up, say, demo        The programs for `python -P -m`
+    add_user             `corral add-user`
     sandbox, backups     `corral sandbox`; `corral backup` and `restore` with `--dir`
     service              `corral service` and `corral logs`
     starting, saying     The work of `corral up` and of `corral say`

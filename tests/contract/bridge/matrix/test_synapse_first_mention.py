@@ -28,7 +28,6 @@ TIMEOUT_S = 180.0
 ECHO = "@echo:corral.test"
 # The entry script, without the installation of its environments.
 ENTRY = """#!/bin/sh
-if [ "$1" = a2a-bridge ]; then shift; exec {python} -P -m corral.bridge.main "$@"; fi
 exec {python} -P -m corral.main "$@" --dir .corral/bridge
 """
 SHOWN = re.compile(
@@ -211,10 +210,16 @@ async def test_nobody_signs_up_and_the_owner_adds_a_person(work: Path) -> None:
     entry.chmod(0o700)
     steps = re.search(r"## Add a person.*?```bash\n(.*?)```", PAGE.read_text(), re.DOTALL)[1]
     owner = Shell(work, program=("bash", "-ec"))
-    password, *changes = (await asyncio.to_thread(owner.run, steps)).stdout.splitlines()
-    assert "created @kim:corral.test" in changes
+    assert steps == "./corral add-user kim\n"
+    printed = (await asyncio.to_thread(owner.run, steps)).stdout
+    assert f"homeserver: {url}\nuser: @kim:corral.test\n" in printed
+    again = (await asyncio.to_thread(owner.run, steps)).stdout
+    assert again == "@kim:corral.test exists already, and keeps its password\n"
+    assert not list(base.glob("new-user-*"))
     async with Person(url, "kim") as kim:
-        await kim.login(password)
+        await kim.login(re.search(r"password: (\w+)", printed)[1])
+        chats = await kim.call("GET", f"/user/{kim.user_id}/account_data/m.direct")
+        assert sorted(chats) == [ECHO, "@scout:corral.test"]
         room_id = await kim.create_room(invite=[ECHO])
         await wait.until_async(lambda: kim.joined(room_id, [ECHO]), TIMEOUT_S, "echo to join")
         await kim.say(room_id, "hello")
@@ -223,3 +228,21 @@ async def test_nobody_signs_up_and_the_owner_adds_a_person(work: Path) -> None:
             lambda event: (event["sender"], event["content"].get("body")) == (ECHO, "hello"),
             "the reply",
         )
+
+
+async def test_add_user_finishes_a_killed_run_and_refuses_an_agents_name(work: Path) -> None:
+    def add(name, status=0):
+        return asyncio.to_thread(Shell(work).run, "add-user", name, f"--dir={base}", status=status)
+
+    base = work / ".corral" / "bridge"
+    url = json.loads((base / "bridge.json").read_text())["homeserver_url"]
+    for name in ("lee", "you"):  # only the first was registered with this password
+        (base / f"new-user-{name}.password").write_text("unprinted")
+    async with Person(url, "lee") as lee:
+        await lee.register_with_secret((base / "synapse/shared.secret").read_text(), "unprinted")
+    printed = (await add("lee")).stdout
+    assert "password: unprinted\n" in printed
+    assert f"created a chat of @lee:corral.test with {ECHO}" in printed
+    assert "unprinted" not in (await add("you")).stdout
+    assert "echo is the name of an agent" in (await add("echo", 64)).stderr
+    assert not list(base.glob("new-user-*"))

@@ -36,7 +36,7 @@ def refuse(line):
     return result.output
 
 
-@pytest.mark.parametrize("line", ["handoff", "resume", "logs", "sandbox --login"])
+@pytest.mark.parametrize("line", ["handoff", "resume", "logs", "sandbox --login", "add-user kim"])
 def test_a_command_says_that_it_needs_corral_up(line):
     assert "needs `corral up`" in refuse(line)
 
