@@ -138,7 +138,8 @@ UPDATE bridge_issues
 -- A person's `!retry` continues task $1, unless its issue has another open task.
 UPDATE bridge_issues AS i
    SET state = 'running', reason = NULL, ended_at = NULL, summarised = false,
-       own_wait = NULL, own_wait_until = NULL, pull_check = NULL
+       own_wait = NULL, own_wait_until = NULL, pull_check = NULL,
+       reply_reason = CASE WHEN pull_number IS NOT NULL THEN reply_reason END
  WHERE task_id = $1 AND state <> 'waiting'
    AND NOT EXISTS (SELECT FROM bridge_issues AS other
                     WHERE (other.repository, other.number) = (i.repository, i.number)

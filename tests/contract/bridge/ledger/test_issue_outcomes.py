@@ -8,7 +8,9 @@ from corral.bridge import ports
 from corral.core.wire import push_line
 from corral.core.wire.issues import Result
 from corral.core.wire.run_facts import RunFacts
+from corral.core.wire.status_facts import Failure
 from tests.contract.bridge.ledger.chat import DIRECT
+from tests.contract.bridge.ledger.test_issue_rows import show
 from tests.contract.bridge.ledger.test_issue_tasks import SETTINGS, backlog
 from tests.unit.bridge.sample_events import reply
 
@@ -35,6 +37,14 @@ def state(text, outcome="", line="", **fields):
     return {"text": text, "facts": RunFacts(issue_result=result), **fields}
 
 
+async def run_task(chat, backlog):
+    """Return its result, once the ledger knows that post."""
+    await chat.start(**SETTINGS)
+    await backlog.accept(1)
+    await chat.wait_for_row("SELECT state = 'ended' FROM bridge_issues")
+    return await chat.wait_for_post("I cannot", DIRECT)
+
+
 @pytest.mark.suite("quick")
 async def test_an_answer_clears_the_question_and_a_command_does_not(chat, backlog):
     async def respond(text):
@@ -49,14 +59,33 @@ async def test_an_answer_clears_the_question_and_a_command_does_not(chat, backlo
         state("x" * 1000),
         state("Fine.", "of_a_later_release", "Why"),
     )
-    await chat.start(**SETTINGS)
-    await backlog.accept(1)
-    result = await chat.wait_for_post("I cannot", DIRECT)
+    result = await run_task(chat, backlog)
     asked = ("asks", "Which currency?", "I cannot tell.")
     assert tuple(await chat.ledger.fetchrow(SAID)) == asked
     assert await respond("!usage") == asked
     assert await respond("Euros.") == (None, "", "x" * 299 + "…")
     assert await respond("Thanks.") == (None, "", "Fine.")
+
+
+async def test_without_a_pull_request_the_row_follows_the_last_reply(chat, backlog):
+    async def respond(text):
+        await chat.outcome(await chat.write(text, room=DIRECT, **reply(result["event_id"])))
+        return await show(chat.ledger)
+
+    failed = {"state": ports.TaskState.FAILED, "notice": "interrupted"}
+    plan_turns(
+        chat,
+        state("I cannot tell.", "asks", "Which currency?"),
+        state("It was interrupted.", failure=Failure(made_progress=True), **failed),
+        state("Usage: none"),
+        state("I looked again.", "no_change", "Fixed in May."),
+    )
+    result = await run_task(chat, backlog)
+    row = await respond("Euros.")
+    assert "its outcome is unknown" in row
+    assert "I cannot tell" not in row
+    assert "its outcome is unknown" in await respond("!usage")
+    assert "**No change needed**" in await respond("Go on.")
 
 
 async def test_an_interrupted_turn_has_its_outcome_and_no_reply(chat, backlog):

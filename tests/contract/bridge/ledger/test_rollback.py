@@ -214,7 +214,7 @@ async def test_a_waiting_task_with_the_forges_facts(chat, backlog, roll_back):
     assert list_started(await roll_back()) == [1]
 
 
-@kind("bridge/issue_lists", "bridge/pushing_replies")
+@kind("bridge/issue_lists", "bridge/pushing_replies", "bridge/last_replies")
 async def test_a_waiting_task_with_a_title(chat, backlog, roll_back):
     chat.agent.card_answer = ports.Unreachable("offline")
     await chat.start(**SETTINGS)

@@ -104,6 +104,14 @@ def test_an_issue_has_one_row_and_the_cost_of_all_its_attempts():
     assert "stopped by `@ann:x` (`Small`, $1.00)" in text
 
 
+def test_only_the_last_attempts_question_comes_before_an_open_pull_request():
+    asks = {"outcome": "asks", "outcome_line": "Euros?"}
+    opened = make_facts(task_id="2", accepted_at=NOW, pull=make_pull())
+    skipped = make_facts(task_id="4", accepted_at=LATER, reason="has_pull")
+    assert "Euros?" not in show(make_facts(**asks), opened)
+    assert "Euros?" in show(opened, make_facts(task_id="3", accepted_at=LATER, **asks), skipped)
+
+
 def test_a_shared_row_names_its_project():
     facts = [
         make_facts(n, task_id=f"{name}{n}", project=name, repository=name, state="waiting")

@@ -11,7 +11,7 @@ from corral.bridge.ledger.issue_tasks.forge_facts import NO_FACTS
 from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask, IssueTaskState
 from corral.bridge.ledger.issue_tasks.states import Cost, OpenJob, Status, TaskFacts
 from corral.core.sqlfiles import load_sql
-from corral.core.wire.issues import Obstacle
+from corral.core.wire.issues import Obstacle, Outcome
 from corral.core.wire.pulls import Lifecycle
 
 SQL: Final = load_sql("corral.bridge", "sql/issue_lists.sql")
@@ -57,17 +57,27 @@ def group_issues(facts: Iterable[TaskFacts], now: datetime, time_zone: str = "UT
         attempts.setdefault((one.task.repository, one.task.number), []).append(one)
     issues = []
     for tasks in attempts.values():
-        current = max(reversed(tasks), key=_rank_attempt) if len(tasks) > 1 else tasks[0]
+        current = _choose_attempt(tasks) if len(tasks) > 1 else tasks[0]
         others = [one for one in tasks if one is not current]
         issues.append(Issue(current, states.judge(current, now, time_zone), others))
     return issues
 
 
-def _rank_attempt(one: TaskFacts) -> tuple[bool, bool, bool]:
-    """A later task hides neither open work nor, if it had nothing to do, an earlier result."""
-    task, pull = one.task, one.forge.pull
-    return (
-        task.state != IssueTaskState.ENDED or one.job is not None,
-        pull is not None and pull.lifecycle is Lifecycle.OPEN,
-        bool(task.pull_number) or task.reason not in _NOTHING_TO_DO,
-    )
+def _choose_attempt(attempts: Sequence[TaskFacts]) -> TaskFacts:
+    """Return an open task, else the last if it asks, else one with an open pull request.
+
+    The last is the latest that had something to do.
+    """
+    real = [a for a in attempts if a.task.pull_number or a.task.reason not in _NOTHING_TO_DO]
+    last = (real or attempts)[-1]
+
+    def rank(one: TaskFacts) -> tuple[bool, ...]:
+        task, pull = one.task, one.forge.pull
+        return (
+            task.state != IssueTaskState.ENDED or one.job is not None,
+            one is last and task.outcome == Outcome.ASKS,
+            pull is not None and pull.lifecycle is Lifecycle.OPEN,
+            one is last,
+        )
+
+    return max(reversed(attempts), key=rank)

@@ -229,7 +229,8 @@ def _judge_ended(task: IssueTask, forge: ForgeFacts) -> Status:
     if forge.is_issue_closed:
         rest = f", but {name} is still open" if pull else ""
         return Status(State.ISSUE_CLOSED, f"the issue is closed{rest}")
-    if task.reply_reason:  # the pull request is as that reply has left it
+    if task.reply_reason and (task.pull_number or task.reason != Ending.DROPPED):
+        # The work is as that reply has left it.
         task = replace(task, reason=task.reply_reason, pull_check=None)
     ending = _judge_ending(task)
     if not task.pull_number:

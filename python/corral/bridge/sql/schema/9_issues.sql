@@ -49,7 +49,7 @@ CREATE TABLE bridge_issues (
     stopped_by   text,  -- who last stopped it
     pull_number  integer,
     pull_url     text,
-    reply_reason text,  -- like `reason`, of a person's reply that has last pushed that pull request
+    reply_reason text,  -- like `reason`, of the person's reply that last pushed that pull request, or without one, of the last
     pull_check   text,  -- a `ledger.pull_checks.PullCheck`, if the forge must be asked for one
     ended_at     timestamptz,
 
@@ -138,14 +138,19 @@ END $$;
 CREATE TRIGGER bridge_name_issue_pull AFTER INSERT OR UPDATE OF task ON bridge_pulls
     FOR EACH ROW EXECUTE FUNCTION bridge_name_issue_pull();
 
+-- How a job has ended, in the terms of a task's `reason`. NULL if it is no person's reply.
+CREATE FUNCTION bridge_reply_reason(d bridge_delegations) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN d.origin <> 'message' THEN NULL
+                WHEN d.reason <> 'answered' AND d.canceled_by IS NOT NULL THEN 'stopped'
+                WHEN d.failure_kind IN ('task_cap', 'budget') THEN d.failure_kind
+                ELSE d.reason END
+$$;
+
 -- Store how the request has ended that last pushed a pull request, if it belongs to an issue task.
 -- The news of its push and its end come in either order.
 CREATE FUNCTION bridge_record_pusher(agent text, first_job text) RETURNS void LANGUAGE sql AS $$
     UPDATE bridge_issues AS i SET reply_reason = last.reason
-      FROM (SELECT d.issue, CASE WHEN d.origin <> 'message' THEN NULL
-                                 WHEN d.reason <> 'answered' AND d.canceled_by IS NOT NULL THEN 'stopped'
-                                 WHEN d.failure_kind IN ('task_cap', 'budget') THEN d.failure_kind
-                                 ELSE d.reason END AS reason
+      FROM (SELECT d.issue, bridge_reply_reason(d) AS reason
               FROM bridge_delegations AS first JOIN bridge_delegations AS d USING (issue)
              WHERE first.job_id = $2 AND bridge_first_job(d) = $2 AND d.origin <> 'late'
              ORDER BY d.seq DESC LIMIT 1) AS last
@@ -164,6 +169,11 @@ CREATE TRIGGER bridge_record_push AFTER INSERT OR UPDATE OF task ON bridge_pulls
 CREATE FUNCTION bridge_record_reply() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM bridge_record_pusher(NEW.ghost, bridge_first_job(NEW));
+    -- Without a pull request, the last reply counts. An outcome that outlasts a failure still holds.
+    UPDATE bridge_issues SET reply_reason = bridge_reply_reason(NEW)
+     WHERE task_id = NEW.issue AND state = 'ended' AND starts > 0 AND obstacle IS NULL
+       AND pull_number IS NULL AND coalesce(pull_check, 'none') = 'none'
+       AND NOT NEW.is_command AND (outcome IS NULL OR NEW.reason = 'answered');
     RETURN NULL;
 END $$;
 CREATE TRIGGER bridge_record_reply AFTER UPDATE OF terminal_at ON bridge_delegations
