@@ -2,13 +2,14 @@
 
 The stub agent runs the line `sh …` of the command's instructions. Real agents get a script for
 each issue. `CORRAL_SCREENSHOT=docs/images/issues.png` with `-k web_client` renews the README's
-picture. Install an emoji font first, and shrink the file with pngquant.
+picture. Shrink the file with pngquant.
 """
 
 import contextlib
 import json
 import os
 import re
+import shlex
 
 import pytest
 
@@ -17,7 +18,14 @@ from corral.local.servers.wait import until_true
 from tests.agents.test_caps import AGENTS, CUT_OFF_MAX, PRICE
 from tests.agents.test_forge import gitea, read_post, shop
 from tests.agents.test_isolation import lab, list_options
-from tests.agents.test_overnight import WAIT_S, Night, allow_steps, kill_everything, read_options
+from tests.agents.test_overnight import (
+    TUTORIAL,
+    WAIT_S,
+    Night,
+    allow_steps,
+    kill_everything,
+    read_options,
+)
 from tests.agents.test_turns import call
 from tests.contract.agents import lines
 from tests.contract.bridge.conversation.test_web_client import converse
@@ -33,10 +41,12 @@ BY_COMMAND, BY_LABEL = range(1, 11), range(11, 21)
 STOPPED, ASKING, CAPPED = 1, 2, BY_LABEL[-1]
 KILLED = (BY_COMMAND[-1], *BY_LABEL[:2])  # as many as run at once, so none is in a tool call
 CAP = 4
-PICTURED = {  # each issue's title, and the scripted model's reply
-    "The cart loses its coupon": "The cart now keeps its coupon.",
-    "Prices lack VAT": "Prices now include VAT.",
-    "Search is case-sensitive": "Search now ignores case.",
+PICTURED = {  # each issue's title, the scripted model's step, and its reply
+    "The cart loses its coupon": ("edit cart coupon 14", "The cart now keeps its coupon."),
+    "Prices lack VAT": ("edit prices tax 31", "Prices now include VAT."),
+    "Search is case-sensitive": ("edit search case 2", "Search now ignores case."),
+    "Show the cart's total": ("edit cart total 9", "The cart shows its total."),
+    "Free shipping": ("result asks 'From which order value?'", "I need the threshold."),
 }
 
 
@@ -215,26 +225,48 @@ async def test_twenty_issues_are_handed_over_in_the_evening(lab, shop, alice, ag
         assert later == costs
 
 
-async def test_a_web_client_shows_each_pull_request_and_its_cost(lab, shop, alice, tmp_path):
+def read_rehearsal():
+    """Return the tutorial's option that sets the check, and the words of its rehearsal."""
+    page = TUTORIAL.read_text()
+    option = re.search(r"--project-check \S+='.*'", page)[0]
+    return shlex.split(option), re.search(r"(?m)^corral (sandbox .*)", page)[1].split()
+
+
+def compose_pictured(number, step, reply):
+    steps = [f"read {number}"] * number + [step]
+    if step.startswith("edit"):
+        steps.append(f"close {number}")
+    runs = " NEXT ".join(f"RUN{{{{./step {one}}}}}" for one in steps)
+    return f"{runs} THEN{{{{{reply}}}}} RESUME"
+
+
+async def test_a_web_client_shows_the_tutorials_checked_pull_requests(lab, shop, alice, tmp_path):
     variable, usage = AGENTS["claude"]
     write(lab.root / "model/usage", json.dumps(usage))
-    for number, (title, reply) in enumerate(PICTURED.items(), start=1):
+    shop.forge.add_commit("main", {"Makefile": "test:\n\ttest -x step\n"})
+    for number, (title, script) in enumerate(PICTURED.items(), start=1):
         shop.forge.add_issue(title, "The shop needs it.", "owner")
-        reads = f"RUN{{{{./step read {number}}}}} NEXT " * number
-        close = f"RUN{{{{./step close {number}}}}} THEN{{{{{reply}}}}} RESUME"
-        write(lab.root / f"model/issue-{number}", reads + close)
+        write(lab.root / f"model/issue-{number}", compose_pictured(number, *script))
     shop.configure('preset = "claude"')
-    options = [*read_options("claude"), *list_options(lab, variable), *shop.options]
+    shop.shorten_waits()
+    check, (command, *rehearsal) = read_rehearsal()
+    options = [*read_options("claude"), *check, *list_options(lab, variable), *shop.options]
     # A slow machine would post progress, and Hydrogen shows each edit as a message.
     with shop.shell.up(*options, "--bridge-setting=max_task_progress_posts=0"):
+        assert "All passed" in shop.shell.run(command, f"--dir={shop.base}", *rehearsal).stdout
         allow_steps(shop.shell, shop.base)
         ok(await alice.client.set_displayname("you"))
         await accept_chat(alice)
-        steps = [("!issue 1 2 3", "3 issues")]
-        page = await converse(alice.client.homeserver, alice, steps, tmp_path)
+        steps = [("!issue 1-5", "Summary for"), ("!issues", "5 issues")]
+        page = await converse(alice.client.homeserver, alice, steps, tmp_path, pictured_from=1)
+    print(page["text"])  # noqa: T201  shown if the test fails
     pulls = {pull["html_url"] for pull in shop.list_pulls()}
-    assert len(pulls) == 3
+    assert len(pulls) == 4
     assert pulls <= set(page["links"])
-    costs = {float(cost) for cost in re.findall(r"Task cost: \$(\d+\.\d\d)", page["text"])}
-    assert len(costs) == 3
+    passed = re.search(r"> Pull request .*`: (.*) …", TUTORIAL.read_text())[1]
+    assert page["text"].count(passed) == len(pulls)
+    assert page["bold"][-3:] == ["Needs you", "Ready", "Later"]
+    assert "They pass together" in page["text"].rpartition("5 issues")[2]
+    costs = [float(cost) for cost in re.findall(r"Task cost: \$(\d+\.\d\d)", page["text"])]
+    assert len(costs) == len(PICTURED)
     assert sum(costs) == pytest.approx(len(lines(lab.root / "model/paid")) * PRICE)

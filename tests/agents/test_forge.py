@@ -52,6 +52,8 @@ show) cowboy pr show ;;
 read) cowboy issue show $2 >issue-$2 ;;
 close) git add issue-$2 && git commit -qm "Fix $2" && git push &&
     cowboy pr open --title "Fix $2" --body "Closes #$2" ;;
+edit) seq -f "$3 %g" $4 >$2 && git add $2 ;;
+result) cowboy issue result $2 "$3" ;;
 add) echo $2 >$2 && git add $2 && git commit -qm $2 && git push ;;
 merge) git fetch && git merge -X ours --no-edit origin/main && git push ;;
 *) echo $1 >$1 && git add $1 && git commit -qm $1 && git push && cowboy pr open --title $1 ;;

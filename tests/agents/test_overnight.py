@@ -32,6 +32,7 @@ from tests.lint.repository import ROOT
 
 __all__ = ["alice", "bot", "lab", "reachable", "server"]
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(1200)]
+TUTORIAL = ROOT / "docs/tutorial/first-pull-request.md"
 WAIT_S = 120
 STEP = """echo $1 >>steps
 case $1 in
@@ -42,7 +43,7 @@ esac"""
 
 def read_options(agent):
     """Return the tutorial's options, up to the key and the token."""
-    page = (ROOT / "docs/tutorial/first-pull-request.md").read_text().replace("\\\n", "")
+    page = TUTORIAL.read_text().replace("\\\n", "")
     line = re.search(r"corral service install (.*) --env-file", page)[1].replace("claude", agent)
     return shlex.split(line.replace("@bot:example.org", BOT).replace("@me:example.org", ALICE))
 

@@ -50,9 +50,11 @@ async function converse(page) {
   await page.click(".RoomList li a");
   const replies = page.locator(".Timeline_message:not(.own)");
   for (const [message, expected] of given.steps) {
+    const matching = replies.filter({ hasText: expected });
+    const earlier = await matching.count();
     await page.fill("textarea", message);
     await page.press("textarea", "Enter");
-    await replies.filter({ hasText: expected }).first().waitFor();
+    await matching.nth(earlier).waitFor();
   }
   return {
     code: await replies.locator("pre").allInnerTexts(),
@@ -63,18 +65,19 @@ async function converse(page) {
   };
 }
 
-// The area from the person's first message to the last reply.
+// The area from the message of the first pictured step to the last reply.
 async function locateChat(page) {
-  const first = await page.locator(".Timeline_message.own").first().boundingBox();
-  const last = await page.locator(".Timeline_message").last().boundingBox();
+  const unquoted = ".Timeline_message:not(.Timeline_message *)";
+  const first = await page.locator(`${unquoted}.own`).nth(given.picturedFrom).boundingBox();
+  const last = await page.locator(unquoted).last().boundingBox();
   return { x: 0, y: first.y, width: page.viewportSize().width, height: last.y + last.height - first.y };
 }
 
 async function main() {
   const server = await serve();
   const browser = await chromium.launch(given.launch);
-  const page = await browser.newPage({ viewport: { width: 560, height: 2000 }, deviceScaleFactor: 1.5 });
-  page.setDefaultTimeout(240_000);
+  const page = await browser.newPage({ viewport: { width: 560, height: 4000 }, deviceScaleFactor: 1.5 });
+  page.setDefaultTimeout(600_000);
   page.on("pageerror", (error) => console.error(error));
   let clip;
   try {

@@ -33,13 +33,14 @@ TURNS = [  # the message, the task's state, its reply, and the text to wait for
 ]
 
 
-async def converse(url, person, steps, folder):
+async def converse(url, person, steps, folder, pictured_from=0):
     """Send each step's message, wait for its text, and return what the page shows."""
     given = {
         "homeserver": url,
         "user": person.name,
         "password": PASSWORD,
         "steps": steps,
+        "picturedFrom": pictured_from,
         "screenshot": os.environ.get("CORRAL_SCREENSHOT", str(folder / "conversation.png")),
     }
     script = Path(__file__).with_name("hydrogen.cjs")
