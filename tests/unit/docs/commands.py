@@ -9,13 +9,19 @@ import click
 
 from corral.bridge.main import cli as bridge_cli
 from corral.cowboy.main import cli as cowboy_cli
+from corral.gateway.main import cli as gateway_cli
 from corral.local.config.agents import LOCAL_FIELDS
 from corral.local.config.declarations import AGENT_SETTINGS, PROJECT_SETTINGS
 from corral.main import HELP_SECTIONS, LocalCommand
 from corral.main import cli as corral_cli
 from corral.tamq.main import cli as tamq_cli
 
-PROGRAMS = {"a2a-bridge": bridge_cli, "cowboy": cowboy_cli, "tamq": tamq_cli}
+PROGRAMS = {
+    "a2a-bridge": bridge_cli,
+    "corral-gateway": gateway_cli,
+    "cowboy": cowboy_cli,
+    "tamq": tamq_cli,
+}
 # The page of `corral` describes each of these once, for all commands.
 SHARED_OPTIONS = frozenset({"--dir", "--json", "--timeout"})
 # The key that each flag sets, if settings.md describes that key.

@@ -309,6 +309,7 @@ PARTS = {
     "corral-commands": render_corral,
     "errors": render_cowboy_errors,
     "faults": render_faults,
+    "gateway-commands": lambda: render_commands("corral-gateway"),
     "gateway-errors": render_gateway_errors,
     "gateway-metrics": render_gateway_metrics,
     "gateway-settings": lambda: render_settings(
