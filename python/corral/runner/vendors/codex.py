@@ -65,6 +65,11 @@ _SESSIONS: Final = "sessions/*/*/*"
 _ANCESTORS_MAX: Final = 200
 _PROVIDER_KEYS: Final = ("name", "base_url", "env_key", "wire_api")
 _SETTINGS: Final = "CORRAL_CODEX_SETTINGS"  # for the launcher, separated by spaces
+_SHELL_FOLDERS: Final = ("/bin", "/usr/bin", "/run/current-system/sw/bin")
+_SHELL_CALL: Final = re.compile(r"(/\S*)/(?:ba|z)?sh -l?c (.+)", re.DOTALL)
+# A part of a quoted word, in which a shell would expand nothing.
+_LITERAL: Final = re.compile(r"""'([^']*)'|"((?:[^"\\$`]|\\["\\$`])*+)"|([\w+./:@\]-]++)""")
+_WORD: Final = re.compile(f"(?:{_LITERAL.pattern})++")
 _LAUNCHER_NAME: Final = "codex-launcher"
 # The adapter has no way to pass settings to Codex, except for naming another program. The
 # script runs the Codex that the adapter would have run: the operator's CODEX_PATH, the default that
@@ -215,7 +220,10 @@ class Codex(Vendor):
         if update.get("sessionUpdate") == "agent_message_chunk" and message_id != self._message_id:
             self._message_id = message_id
             return update | {NEW_STEP: True}
-        return update
+        return _unwrap_command(update)
+
+    def complete_tool_call(self, tool_call: dict[str, Any]) -> dict[str, Any]:
+        return _unwrap_command(tool_call)
 
     def explain_command(
         self, tool_call: Mapping[str, Any], environment: Mapping[str, str], session_id: object
@@ -469,6 +477,27 @@ class Codex(Vendor):
         if text.startswith(_QUOTA_CODE):
             return "usageLimitExceeded"
         return str(data.get("codexErrorInfo") or data.get("reason") or "")
+
+
+def _unwrap_command(call: dict[str, Any]) -> dict[str, Any]:
+    """Reduce adapter 2.18's `/bin/bash -lc 'make all'` to `make all`.
+
+    The model can name any program as its shell. So one outside the system's folders and the
+    runner's `PATH` stays in sight, and so does a call with anything besides its script.
+    """
+    arguments = as_object(call.get("rawInput"))
+    match = _SHELL_CALL.fullmatch(str(arguments.get("command")))
+    if not match or match[1] not in (*_SHELL_FOLDERS, *os.get_exec_path()):
+        return call
+    word = match[2]
+    script = "".join(
+        single + re.sub(r"\\(.)", r"\1", double) + bare
+        for single, double, bare in _LITERAL.findall(word if _WORD.fullmatch(word) else "")
+    )
+    if not script.strip():
+        return call
+    title = {"title": script} if call.get("title") == word else {}  # the adapter left its quotes
+    return call | title | {"rawInput": arguments | {"command": script}}
 
 
 def _parse_toml(text: str) -> dict[str, Any]:
