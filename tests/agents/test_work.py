@@ -394,4 +394,5 @@ async def test_a_wakeup_fires_or_is_refused_at_once(chain, chat):
     await chat.final("will not fire, because background work ends 4 hours after")
     await chat.command("!stop")
     await chat.ask(wakeup)
-    await chat.final("will not fire, because timers are off")
+    await chat.final("no wakeup was scheduled")  # Claude refuses it, so the runner need not
+    assert await chat.command("!status") == "No open requests in this room."
