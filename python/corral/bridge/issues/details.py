@@ -15,7 +15,7 @@ from corral.core.wire.pulls import Checks, Lifecycle
 
 REACHES: Final = "A reply to this message reaches the task."
 NOT_STARTED: Final = "A reply reaches the task only once it has started, except for `!stop`."
-ELSEWHERE: Final = "To reach the task, reply to one of its own messages."
+ELSEWHERE: Final = "To reach a task, reply to one of its own messages."
 _TEXT_MAX_CHARS: Final = 300
 _ATTEMPTS_MAX: Final = 5
 _CHECKS: Final = {

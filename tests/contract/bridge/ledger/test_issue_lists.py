@@ -60,7 +60,9 @@ async def test_a_stop_in_reply_to_the_details_ends_a_waiting_task_and_is_named(c
         assert text.endswith(note)
         await chat.write("!stop", room=DIRECT, **reply(event))
     await backlog.settle()
-    assert (await ask(chat, "!issues 1 2"))[0].count(f"State: stopped by `{ALICE}`") == 2
+    text, _ = await ask(chat, "!issues 1 2")
+    assert text.count(f"State: stopped by `{ALICE}`") == 2
+    assert text.endswith(details.ELSEWHERE)
     assert (await ask(chat, "!issues"))[0] == "`app`: 2 issues\n\n2 stopped."
     assert (await ask(chat, "!issues all"))[0].endswith("- 1: stopped\n- 2: stopped")
 

@@ -51,6 +51,8 @@ class IssueOverview:
         notes = [rows.ESTIMATES] if any(issue.cost for issue in issues) else []
         if len(issues) == 1:
             notes.append(await self._link_task(notice, issues[0], found))
+        elif issues:  # also one number in several projects
+            notes.append(details.ELSEWHERE)
         return join_paragraphs(*texts, offer, " ".join(notes).strip())
 
     async def _read_tasks(self, notice: Row, numbers: Sequence[int]) -> list[Row]:
