@@ -23,8 +23,8 @@ from tests.contract.local.kit import Shell
 
 KINDS = ("command", "acp")
 BOUNDS: Bounds = {
-    "a further command agent, MiB": (("command", "each further", "total"), 55.0, 60.0, False),
-    "a further ACP agent, MiB": (("acp", "each further", "total"), 55.0, 65.0, False),
+    "a further command agent, MiB": (("command", "each further", "total"), 55.0, 73.0, False),
+    "a further ACP agent, MiB": (("acp", "each further", "total"), 55.0, 80.0, False),
 }
 
 

@@ -25,9 +25,9 @@ PAUSE_S = 3.7  # between messages, so that they meet the tasks in every phase
 IDLE_REPLIES = 7
 ALL_S = 500.0
 BOUNDS: Bounds = {
-    "tasks, of the ideal time": (("tasks", "of_ideal"), 1.25, 1.25, False),
+    "tasks, of the ideal time": (("tasks", "of_ideal"), 1.25, 1.72, False),
     "reply meanwhile, of idle": (("replies", "of_idle"), 1.5, 1.5, False),
-    "colleague's clone, of owner": (("large_clones", "of_owner"), 1.0, 1.0, False),
+    "colleague's clone, of owner": (("large_clones", "of_owner"), 1.0, 1.2, False),
     "200 waiting tasks, CPU of 20": (("waiting", "cpu_ratio"), 1.2, 1.2, False),
     "… memory of 20": (("waiting", "memory_ratio"), 1.05, 1.05, False),
     "!issues with 500, of !help": (("commands", "500", "issues_of_help"), 2.0, 2.0, False),

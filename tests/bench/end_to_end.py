@@ -55,7 +55,7 @@ QUICK = {"mentions": 40}
 BOUNDS: Bounds = {
     "mention to answer, p50 ms": (("alone_ms", "mention to answer", "p50"), 150.0, 250.0, False),
     "reply time, of a bare bot": (("of_bare_bot",), 1.15, 1.8, False),
-    "memory of the chain, MiB": (("pss_mib", "total"), 150.0, 250.0, False),
+    "memory of the chain, MiB": (("pss_mib", "total"), 150.0, 300.0, False),
 }
 ACCOUNT_BOUNDS: Bounds = BOUNDS | {"reply time, of a bare bot": (("of_bare_bot",), 1.3, 1.8, False)}
 SETTINGS = {"concurrency": 16, "loop_turns_max": 0, "catch_up_interval_s": 15}

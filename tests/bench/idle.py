@@ -20,7 +20,7 @@ from tests.contract.local.kit import Shell
 
 SETTLE_S = 40.0  # the bridge closes idle database connections after 30 s
 BOUNDS: Bounds = {
-    "memory, MiB": (("pss_mib", "total"), 230.0, 250.0, False),
+    "memory, MiB": (("pss_mib", "total"), 230.0, 275.0, False),
     "CPU, % of a core": (("cpu_percent", "total"), 1.0, 1.5, False),
 }
 

@@ -22,7 +22,7 @@ BOUNDS: Bounds = {
     "the same by CPU time": (("throughput", "ratios", "of_bare_by_cpu"), 0.5, 0.35, True),
     "of the best library": (("throughput", "ratios", "of_best_peer"), 10.0, 6.0, True),
     "exec python, of its loop": (("exec", "python", "ratio"), 0.7, 0.4, True),
-    "exec cat, of its loop": (("exec", "cat", "ratio"), 0.7, None, True),
+    "exec cat, of its loop": (("exec", "cat", "ratio"), 0.7, 0.08, True),
     "resident memory, MiB": (
         ("throughput", "contenders", "cowboy", "resident_mib"), 80.0, 80.0, False,
     ),

@@ -23,10 +23,10 @@ from tests.contract.compat.releases import extract_release
 from tests.contract.local.kit import Shell
 
 UP = ("--bridge", "--", "rev")
-RELEASE = "0.6"
+RELEASE = "0.11"
 BOUNDS: Bounds = {
-    "restart, of Synapse's start": (("restart", "ratio"), 2.2, 2.6, False),
-    f"status, of release {RELEASE}'s": (("status", "ratio"), 0.5, 0.75, False),
+    "restart, of Synapse's start": (("restart", "ratio"), 2.0, 2.4, False),
+    f"status, of release {RELEASE}'s": (("status", "ratio"), 1.0, 1.2, False),
 }
 Timer = Callable[[], float]
 

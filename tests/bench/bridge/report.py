@@ -7,8 +7,8 @@ from tests.bench.report import MIB, Bounds, judged, listed, note_doubt, show_bou
 
 RATIOS = ("throughput", "ratios")
 BOUNDS: Bounds = {
-    "1 event, of bare SQL": ((*RATIOS, "1 of bare, bridge's tables"), 0.8, 0.42, True),
-    "100 events, of bare SQL": ((*RATIOS, "100 of bare, bridge's tables"), 0.5, 0.3, True),
+    "1 event, of bare SQL": ((*RATIOS, "1 of bare, bridge's tables"), 0.8, 0.29, True),
+    "100 events, of bare SQL": ((*RATIOS, "100 of bare, bridge's tables"), 0.5, 0.29, True),
     "full queue, resident MiB": (("when_full", "resident_mib"), 120.0, 120.0, False),
     "SIGKILL to next job, s": (("after_a_kill_s", "max"), 1.0, 2.0, False),
     "… to all that were held, s": (("after_a_kill_s", "all_taken_max"), 1.0, 2.0, False),

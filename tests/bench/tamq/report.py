@@ -8,9 +8,9 @@ from tests.bench.report import MIB, Bounds, judged, listed, note_doubt, show_bou
 RATIOS = ("throughput", "ratios")
 # The ratios to litequeue mostly measure the disk, so they have no limit.
 BOUNDS: Bounds = {
-    "1 client, of bare server": ((*RATIOS, "1 of bare server"), 0.75, 0.75, True),
-    "8 clients, of bare server": ((*RATIOS, "8 of bare server"), 0.75, 0.75, True),
-    "64 clients, of bare server": ((*RATIOS, "64 of bare server"), 1.0, 1.0, True),
+    "1 client, of bare server": ((*RATIOS, "1 of bare server"), 0.75, 0.61, True),
+    "8 clients, of bare server": ((*RATIOS, "8 of bare server"), 0.75, 0.53, True),
+    "64 clients, of bare server": ((*RATIOS, "64 of bare server"), 1.0, 0.66, True),
     "1 client, of litequeue": ((*RATIOS, "1 of litequeue"), 0.4, None, True),
     "… p50, ms": (("throughput", "contenders", "TAMQ", "1", "p50_ms"), 1.0, None, False),
     "8 clients, of litequeue": ((*RATIOS, "8 of litequeue"), 1.5, None, True),

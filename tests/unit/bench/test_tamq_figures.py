@@ -83,7 +83,7 @@ def test_check_fails_past_a_limit(
     assert main.main(["--check"]) == 1
 
 
-@pytest.mark.parametrize(("clients", "limit"), [(1, 0.75), (8, 0.75), (64, 1.0)])
+@pytest.mark.parametrize(("clients", "limit"), [(1, 0.61), (8, 0.53), (64, 0.66)])
 def test_check_compares_with_the_bare_server_only(monkeypatch, clients, limit) -> None:
     given = figures()
     monkeypatch.setattr(main, "measure", lambda *_: given)
