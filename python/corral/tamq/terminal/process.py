@@ -18,19 +18,6 @@ _NO_LOOK = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 boot_id = procfs.boot_id
 
 
-class Stat(NamedTuple):
-    """`foreground` is the terminal's foreground process group, or -1 without a terminal."""
-
-    pid: int
-    ppid: int
-    pgid: int
-    session: int
-    tty: int
-    foreground: int
-    start_ticks: int
-    alive: bool
-
-
 class LineMode(NamedTuple):
     """The terminal's canonical mode and echo flags."""
 
@@ -38,21 +25,12 @@ class LineMode(NamedTuple):
     echo: bool
 
 
-def parse_stat(text: bytes) -> Stat:
-    """Parse one line of /proc/PID/stat."""
-    return _convert_stat(procfs.parse_stat(text))
-
-
-def read(pid: int) -> Stat | None:
+def read(pid: int) -> procfs.Stat | None:
     """Return the process with this pid, or `None` if it is gone or a zombie. Raises `OSError`."""
     stat = procfs.read_stat(pid)
     if stat is None or not stat.alive:
         return None
-    return _convert_stat(stat)
-
-
-def _convert_stat(stat: procfs.Stat) -> Stat:
-    return Stat(*stat[:-1])  # `procfs` has one more field, at the end
+    return stat
 
 
 def identify(pid: int) -> ProcessId | None:
@@ -61,7 +39,7 @@ def identify(pid: int) -> ProcessId | None:
     return None if stat is None else ProcessId(pid, stat.start_ticks, boot_id())
 
 
-def find(process: ProcessId) -> Stat | None:
+def find(process: ProcessId) -> procfs.Stat | None:
     """Return this exact process, or `None` if it has exited, even if its pid was reused."""
     if process.boot_id != boot_id():
         return None
@@ -79,7 +57,7 @@ def command(pid: int) -> str:
 
 
 class Tty(NamedTuple):
-    """A terminal's device number (as in `Stat.tty`), line mode and count of unread input bytes."""
+    """A terminal's device number (as in `procfs.Stat`), line mode and count of unread bytes."""
 
     device: int
     mode: LineMode

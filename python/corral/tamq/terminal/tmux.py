@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Final, NamedTuple
 
 from corral.core import ids
+from corral.core.system import procfs
 from corral.core.system.search_path import filter_path
 from corral.tamq.terminal import process
 from corral.tamq.terminal.base import (
@@ -133,7 +134,7 @@ class TmuxPort(Port):
         return Snapshot(hindrance, screen, bracketed, mode=tty.mode, unread=tty.unread)
 
     def _find_blocker(
-        self, pane: Mapping[str, str], target: process.Stat, device: int | None
+        self, pane: Mapping[str, str], target: procfs.Stat, device: int | None
     ) -> Readiness | None:
         """Return what forbids writing to the pane, whatever its screen shows, or None."""
         if int(pane["pid"]) != self._address.server.pid:

@@ -8,13 +8,14 @@ import sys
 
 import pytest
 
+from corral.core.system import procfs
 from corral.local.servers.wait import until
 from corral.tamq.terminal import process
 
 
 def test_a_command_may_be_called_anything() -> None:
     line = b"7 (a) R 1 (b)) S 2 3 4 34816 5 0 0 0 0 0 0 0 0 0 20 0 1 0 99 0"
-    assert process.parse_stat(line) == process.Stat(7, 2, 3, 4, 34816, 5, 99, True)
+    assert procfs.parse_stat(line) == procfs.Stat(7, 2, 3, 4, 34816, 5, 99, True, False)
 
 
 def test_a_process_is_found_until_it_ends() -> None:
