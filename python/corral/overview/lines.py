@@ -3,12 +3,11 @@
 Each line has a subject, a level (`ok`, `warn`, `bad`), its backlog and a suggested action.
 """
 
-from collections import Counter
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
-from corral.core.diagnosis.health import TRANSCRIBER_FAILED, advise_on_unresolved
+from corral.core.diagnosis.health import TRANSCRIBER_FAILED
 from corral.programs import Answer
 
 Level = Literal["ok", "warn", "bad"]
@@ -50,12 +49,8 @@ def lines_of(service: str, answers: Sequence[Answer]) -> list[Line]:
         lines += format_cowboy(responses["agents"])
     if "status" in responses:
         lines += format_status(service, responses["status"])
-    if "sessions" in responses:
-        lines += format_tamq(responses)
     if "doctor" in responses:
         lines += format_checks(service, responses["doctor"])
-    if "jobs" in responses:
-        lines += format_jobs(responses["jobs"])
     return lines
 
 
@@ -119,39 +114,20 @@ def _format_session(session: Data) -> Line:
     return Line("tamq", repos, "warn", text, f"tamq screen {session['endpoint_id']}")
 
 
-def _format_message_counts(counts: Mapping[str, int], partial: Container[str] = ()) -> Line:
-    parts = []
-    for state, count in counts.items():
-        more = "+" if state in partial else ""
-        parts.append(f"{count}{more} {state.replace('_', ' ')}")
-    text = ", ".join(parts)
+def _format_message_counts(counts: Mapping[str, int]) -> Line:
+    text = ", ".join(f"{count} {state.replace('_', ' ')}" for state, count in counts.items())
     if counts.get("failed"):
         return Line("tamq", "messages", "warn", text, "tamq history --state failed")
     return Line("tamq", "messages", "ok", text)
 
 
-def _format_job_counts(counts: Mapping[str, int], hint: str = "") -> Line:
-    if counts.get("ambiguous") or counts.get("dead"):
-        return Line("a2a-bridge", "jobs", "warn", _list_counts(counts), hint)
-    return Line("a2a-bridge", "jobs", "ok", _list_counts(counts))
+def _format_job_counts(counts: Mapping[str, int]) -> Line:
+    level: Level = "warn" if counts.get("ambiguous") or counts.get("dead") else "ok"
+    return Line("a2a-bridge", "jobs", level, _list_counts(counts))
 
 
 def _list_counts(counts: Mapping[str, int]) -> str:
     return ", ".join(f"{n} {state}" for state, n in sorted(counts.items())) or "none is open"
-
-
-def format_tamq(known: Mapping[str, Data]) -> Iterator[Line]:
-    """Format `tamq endpoints` and pages of `tamq history`. A + means that there are more pages."""
-    yield from map(_format_session, known["sessions"]["endpoints"])
-    states = [state for state in ("pending", "awaiting_ack", "failed") if state in known]
-    counts = {state: len(known[state]["messages"]) for state in states}
-    yield _format_message_counts(counts, [state for state in states if known[state].get("cursor")])
-
-
-def format_jobs(data: Data) -> Iterator[Line]:
-    """Summarise a page of `a2a-bridge jobs list` by state."""
-    counts = Counter(str(job["state"]) for job in data["jobs"])
-    yield _format_job_counts(counts, advise_on_unresolved("JOB"))
 
 
 def format_checks(service: str, data: Data) -> Iterator[Line]:

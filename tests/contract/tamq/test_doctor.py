@@ -59,7 +59,7 @@ async def test_a_long_deferral_shows_in_status_doctor_and_metrics(service):
 
     async def after(seconds):
         await service.queue.advance(seconds)
-        status = next(lines.format_tamq({"sessions": await service.ask("endpoints")}))
+        status = next(lines.format_status("tamq", await service.ask("endpoints")))
         return status, (await asyncio.to_thread(checks, service.path))["sessions"]
 
     status, check = await after(OVERDUE_S - 1)

@@ -61,15 +61,10 @@ def test_cowboy_lines_show_each_sources_backlog() -> None:
 
 def test_tamq_line_counts_waiting_and_failed_messages() -> None:
     session = {"repos": ["demo", "docs"], "ready": "busy"}
-    answers = [
-        Answer("sessions", {"endpoints": [session]}),
-        Answer("pending", {"messages": [{}] * 3, "cursor": "more"}),
-        Answer("awaiting_ack", {"messages": [], "cursor": None}),
-        Answer("failed", {"messages": [{}], "cursor": None}),
-    ]
-    live, messages = lines_of("tamq", answers)
+    status = {"endpoints": [session], "messages": {"pending": 3, "awaiting_ack": 0, "failed": 1}}
+    live, messages = lines_of("tamq", [Answer("status", status)])
     assert (live.what, live.text) == ("demo,docs", "live, busy")
-    assert (messages.level, messages.text) == ("warn", "3+ pending, 0 awaiting ack, 1 failed")
+    assert (messages.level, messages.text) == ("warn", "3 pending, 0 awaiting ack, 1 failed")
 
 
 def test_status_lines_have_the_services_own_counts():
@@ -82,10 +77,10 @@ def test_status_lines_have_the_services_own_counts():
 
 
 def test_jobs_that_ended_uncertain_are_to_be_looked_at() -> None:
-    found = {"jobs": [{"state": "pending"}, {"state": "ambiguous"}, {"state": "pending"}]}
-    (line,) = lines_of("a2a-bridge", [Answer("jobs", found)])
+    found = {"jobs": {"pending": 2, "ambiguous": 1}}
+    (line,) = lines_of("a2a-bridge", [Answer("status", found)])
     assert (line.level, line.text) == ("warn", "1 ambiguous, 2 pending")
-    assert lines_of("a2a-bridge", [Answer("jobs", {"jobs": []})])[0].level == "ok"
+    assert lines_of("a2a-bridge", [Answer("status", {"jobs": {}})])[0].level == "ok"
 
 
 @pytest.mark.parametrize(
@@ -117,5 +112,5 @@ def test_findings_name_their_agent() -> None:
 
 
 def test_unresponsive_service_is_reported_once() -> None:
-    answers = [Answer(key, trouble="nobody listens") for key in ("sessions", "pending")]
+    answers = [Answer(key, trouble="nobody listens") for key in ("status", "doctor")]
     assert lines_of("tamq", answers) == [Line("tamq", "service", "bad", "nobody listens")]
