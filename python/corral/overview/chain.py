@@ -47,16 +47,17 @@ class Fact:
 
 @dataclass(frozen=True)
 class Chain:
-    """`gap` is the missing step after the last hop, or None. `certain` lists the services' facts,
-    and `todo` is the next step, if any. `starts` counts the agent's committed starts; it is None if
-    the service that records them is unreachable."""
+    """A message's trace.
+
+    `gap` is the missing step after the last hop, or None. `todo` is the next step, if any. `starts`
+    counts the agent's committed starts; it is None if the service that records them is unreachable.
+    """
 
     hops: tuple[Hop, ...]
     gap: str | None
-    certain: tuple[str, ...]
+    facts: tuple[Fact, ...]
     todo: str
     starts: int | None
-    facts: tuple[Fact, ...] = ()  # `certain`, in parts
 
     def as_dict(self, any_id: str) -> dict[str, Any]:
         return {
@@ -64,7 +65,7 @@ class Chain:
             "complete": self.gap is None,
             "hops": [hop.as_dict() for hop in self.hops],
             "gap": self.gap,
-            "certain": list(self.certain),
+            "certain": [fact.sentence for fact in self.facts],
             "next": self.todo or None,
             "starts": self.starts,
         }
@@ -77,17 +78,11 @@ class Chain:
             yield "  ".join(part for part in (text, hop.state, hop.at) if part)
         if self.gap is not None:
             yield f"gap: {self.gap}"
-        facts = self.facts or [_parse_fact(sentence) for sentence in self.certain]
-        for service, group in groupby(facts, key=lambda fact: fact.service):
+        for service, group in groupby(self.facts, key=lambda fact: fact.service):
             yield from ("", f"{service}:")
             yield from (f"  {line}" for fact in group for line in fact.lines)
         yield ""
         yield f"next: {self.todo or 'nothing is in transit; see the outcome above'}"
-
-
-def _parse_fact(sentence: str) -> Fact:
-    service, _, text = sentence.partition(": ")
-    return Fact(service, text)
 
 
 def build_chain(records: Records) -> Chain:
@@ -95,8 +90,7 @@ def build_chain(records: Records) -> Chain:
     path = hops.list_hops(records)
     gap, todo = gaps.find_gap(records, path[-1])
     facts = tuple(_list_facts(records))
-    certain = tuple(fact.sentence for fact in facts)
-    return Chain(path, gap, certain, todo, _count_starts(records), facts)
+    return Chain(path, gap, facts, todo, _count_starts(records))
 
 
 def _count_starts(records: Records) -> int | None:

@@ -151,14 +151,16 @@ async def test_each_id_leads_to_the_whole_chain(host: Host, any_id: str) -> None
     assert [(hop.kind, hop.id) for hop in found.hops] == WHOLE
     assert (found.gap, found.todo, found.starts) == (None, "", 1)
     assert found.as_dict(any_id)["complete"] is True
-    assert "cowboy: It was answered." in found.certain
+    assert "cowboy: It was answered." in found.as_dict("")["certain"]
     assert list(found.lines())[-1] == "next: nothing is in transit; see the outcome above"
 
 
 async def test_the_output_of_a_failed_run_is_shown_escaped(host):
     host.case = {**CASE, "turn": {**CASE["turn"], "output": {"stderr": "one\n\x1b[2Jtwo\n"}}}
     found = await host.trace(TURN)
-    assert {"cowboy: stderr: one", "cowboy: stderr: \\x1b[2Jtwo"} <= set(found.certain)
+    assert {"cowboy: stderr: one", "cowboy: stderr: \\x1b[2Jtwo"} <= set(
+        found.as_dict("")["certain"]
+    )
 
 
 async def test_the_facts_are_printed_under_their_service(host):
@@ -190,7 +192,7 @@ async def test_a_reply_that_the_bridge_posted_is_not_called_uncertain(host):
     doubt = {"uncertain": "whether it reached the sender", "do": "check the destination"}
     host.case = {**CASE, "certain": "the agent replied", **doubt}
     host.job = {**JOB, "reason": "answered"}
-    assert "cowboy: the agent replied" in (await host.trace(TURN)).certain
+    assert "cowboy: the agent replied" in (await host.trace(TURN)).as_dict("")["certain"]
     for host.job in (OPEN_JOB, {**JOB, "reason": "cancelled"}, None):
         assert "  do: check the destination" in (await host.trace(TURN)).lines()
 
