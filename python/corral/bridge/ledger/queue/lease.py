@@ -322,7 +322,11 @@ class LeasedJob:
         )
 
     async def end_control(
-        self, control: Control, state: ControlState, code: str | None, event_id: str | None
+        self,
+        control: Control,
+        state: ControlState,
+        code: str | None = None,
+        event_id: str | None = None,
     ) -> None:
         await self.change(
             "control_end", control.control_id, state.value, _optional_code(code), event_id

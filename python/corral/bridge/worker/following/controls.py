@@ -33,7 +33,7 @@ async def run_open_controls(run: JobRun) -> None:
     controls = await run.lease.read_controls()
     premature = await _find_premature_answers(run, controls)
     for control in premature:
-        await end_control(run, control, ControlState.DENIED, "stale")
+        await run.lease.end_control(control, ControlState.DENIED, "stale")
     for control in controls:
         if control.open and control not in premature:
             await _run_control(run, control)
@@ -64,7 +64,7 @@ async def _run_control(run: JobRun, control: Control) -> None:
     interrupted = control.state is ControlState.PREPARED
     match control.kind:
         case ControlKind.CANCEL if interrupted and not await _may_repeat_cancel(run):
-            await end_control(run, control, ControlState.AMBIGUOUS, "recovered")
+            await run.lease.end_control(control, ControlState.AMBIGUOUS, "recovered")
         case ControlKind.CONTINUATION if interrupted:
             await run.lease.end_continuation(control, ControlState.AMBIGUOUS, "recovered")
         case ControlKind.CANCEL:
@@ -72,7 +72,7 @@ async def _run_control(run: JobRun, control: Control) -> None:
         case ControlKind.CONTINUATION:
             await _send_answer(run, control)
         case ControlKind.QUESTION if not _is_current(run, control):
-            await end_control(run, control, ControlState.DENIED, "stale")
+            await run.lease.end_control(control, ControlState.DENIED, "stale")
         case ControlKind.QUESTION | ControlKind.PROGRESS:
             await _post_text(run, control)
         case ControlKind.PIN | ControlKind.UNPIN:
@@ -91,16 +91,6 @@ async def prepare_control(run: JobRun, control: Control) -> None:
         crashpoint(crashpoints.CONTROL_PREPARED)
 
 
-async def end_control(
-    run: JobRun,
-    control: Control,
-    state: ControlState,
-    code: str | None = None,
-    event_id: str | None = None,
-) -> None:
-    await run.lease.end_control(control, state, code, event_id)
-
-
 # ---- controls from the room
 
 
@@ -115,20 +105,20 @@ async def _cancel_task(run: JobRun, control: Control) -> None:
     run.pauses.record_response(run.job.ghost, response)
     match response:
         case ports.Canceled():
-            await end_control(run, control, ControlState.APPLIED)
+            await run.lease.end_control(control, ControlState.APPLIED)
             # An unfinished task is polled until it reaches a terminal state.
             if submit.is_result(response.view):
                 await submit.finish_if_done(run, response.view)
         case ports.NotCancelable() | ports.TaskGone():
-            await end_control(run, control, ControlState.DENIED, response.code)
+            await run.lease.end_control(control, ControlState.DENIED, response.code)
         case ports.PossiblySent():
             if waits.find_outage(response) and await _may_repeat_cancel(run):
                 await waits.record_outage(run, response.code)
                 await waits.release_job(run)
-            await end_control(run, control, ControlState.AMBIGUOUS, response.code)
+            await run.lease.end_control(control, ControlState.AMBIGUOUS, response.code)
         case ports.NotSent() | ports.AuthFailed():
             await _retry_unsent_call(run, control, response)
-            await end_control(run, control, ControlState.DEAD, response.code)
+            await run.lease.end_control(control, ControlState.DEAD, response.code)
 
 
 async def _may_repeat_cancel(run: JobRun) -> bool:
@@ -148,10 +138,10 @@ async def _send_answer(run: JobRun, control: Control) -> None:
     questions = await run.lease.read_controls(ControlKind.QUESTION)
     question_id = questions[-1].event_id if questions else None
     if not _is_current(run, control) or await _is_misdirected(run, control, question_id):
-        await end_control(run, control, ControlState.DENIED, "stale")
+        await run.lease.end_control(control, ControlState.DENIED, "stale")
         return
     if refusal := await preflight.load_attachments(run, control.attachments):
-        await end_control(run, control, ControlState.DENIED, refusal.value)
+        await run.lease.end_control(control, ControlState.DENIED, refusal.value)
         return
     await prepare_control(run, control)
     message_id = control.message_id or ids.control_message(control.control_id)
@@ -254,12 +244,12 @@ async def _post_text(run: JobRun, control: Control) -> None:
         await prepare_control(run, control)
         event_id = await send_event.post_message(run, txn_id, content, required=question)
     except Undeliverable as error:
-        await end_control(run, control, ControlState.DEAD, error.code)
+        await run.lease.end_control(control, ControlState.DEAD, error.code)
         if question:
             await submit.abandon_task(run, error.reason, code=error.code)
         return
     crashpoint(crashpoints.QUESTION_SENT if question else crashpoints.PROGRESS_SENT)
-    await end_control(run, control, ControlState.APPLIED, None, event_id)
+    await run.lease.end_control(control, ControlState.APPLIED, event_id=event_id)
 
 
 def _locate_question(run: JobRun) -> ports.Place:
@@ -319,11 +309,11 @@ async def _update_pin(run: JobRun, control: Control) -> None:
     wanted = control.kind is ControlKind.PIN
     pins = await send_event.request_once(run, lambda: rooms.pins(job.ghost, job.room_id))
     if not isinstance(pins, ports.Pins) or primary is None:
-        await end_control(run, control, ControlState.DEAD, getattr(pins, "code", "no_pins"))
+        await run.lease.end_control(control, ControlState.DEAD, getattr(pins, "code", "no_pins"))
         return
     is_pinned = primary in pins.event_ids
     if is_pinned == wanted:
-        await end_control(run, control, ControlState.APPLIED)
+        await run.lease.end_control(control, ControlState.APPLIED)
         return
     pinned = [event for event in pins.event_ids if event != primary]
     if wanted:
@@ -333,9 +323,11 @@ async def _update_pin(run: JobRun, control: Control) -> None:
     )
     crashpoint(crashpoints.PIN_SENT if wanted else crashpoints.UNPIN_SENT)
     if isinstance(response, ports.Sent):
-        await end_control(run, control, ControlState.APPLIED, None, response.event_id)
+        await run.lease.end_control(control, ControlState.APPLIED, event_id=response.event_id)
     else:
-        await end_control(run, control, ControlState.DEAD, getattr(response, "code", "limited"))
+        await run.lease.end_control(
+            control, ControlState.DEAD, getattr(response, "code", "limited")
+        )
 
 
 async def add_control(
