@@ -243,7 +243,7 @@ class Coordinator:
         clients = self._clients
         job_id = lease.job.job_id
         run = JobRun(
-            held=lease,
+            lease=lease,
             agents=clients.agents,
             rooms=clients.rooms,
             contents=clients.contents,

@@ -125,7 +125,7 @@ class AuthBackoff:
 class JobRun:
     """A running job and the dependencies of its steps."""
 
-    held: LeasedJob
+    lease: LeasedJob
     agents: ports.Agents
     rooms: ports.Rooms
     contents: ports.Contents
@@ -144,12 +144,8 @@ class JobRun:
     has_slot: bool = True  # False: it must not start new work; see worker/slots.py
 
     @property
-    def lease(self) -> LeasedJob:
-        return self.held
-
-    @property
     def job(self) -> Job:
-        return self.held.job
+        return self.lease.job
 
     @property
     def input_wait_timeout_s(self) -> float:
