@@ -54,26 +54,23 @@ class Work:
         return f"task-{self.number}"
 
     def view(self) -> dict[str, Any]:
-        status_text, artifacts = self._advance()
+        status_text = self._advance()
         status: dict[str, Any] = {"state": self.state}
         if status_text:
             parts = [{"text": status_text}]
             message_id = f"{self.task_id}-{self.state}"
             status["message"] = {"messageId": message_id, "role": "ROLE_AGENT", "parts": parts}
-        task: dict[str, Any] = {"id": self.task_id, "contextId": self.context_id, "status": status}
-        if artifacts:
-            task["artifacts"] = artifacts
-        return task
+        return {"id": self.task_id, "contextId": self.context_id, "status": status}
 
-    def _advance(self) -> tuple[str, list[dict[str, Any]]]:
-        """Complete the task if its time is up. Return its status text and its artifacts."""
+    def _advance(self) -> str:
+        """Complete the task if its time is up. Return its status text."""
         gone_s = time.monotonic() - self.began_s
         if self.state == "TASK_STATE_WORKING" and gone_s >= self.takes_s:
             self.state = "TASK_STATE_COMPLETED"
         if self.state == "TASK_STATE_WORKING":
             step = int(gone_s / self.takes_s * STEPS)
-            return (f"{step * 100 // STEPS} % done" if step else ""), []
-        return self.text, []
+            return f"{step * 100 // STEPS} % done" if step else ""
+        return self.text
 
 
 class EchoAgent:

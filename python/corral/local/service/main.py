@@ -432,9 +432,7 @@ def main(argv: Sequence[str]) -> int:
             return restart(now=given.now)
         if given.action == "status":
             return show_status()
-        if given.action == "uninstall":
-            return uninstall()
-        raise UsageError(f"unknown action {given.action!r}")
+        return uninstall()
     except SystemExit as error:
         return 64 if error.code else 0
     except (CorralError, OSError) as error:

@@ -68,7 +68,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """One registered session; live while `gone_at_ms` is None."""
+    """One registered session."""
 
     row: int
     endpoint_id: str
@@ -79,8 +79,6 @@ class Endpoint:
     policy: Policy
     registered_at_ms: int
     heartbeat_at_ms: int
-    gone_at_ms: int | None
-    gone_reason: str | None
 
 
 def digest_of(sender_repo: str, target_repo: str, body: str) -> bytes:
@@ -154,8 +152,6 @@ def endpoint_of(row: Row) -> Endpoint:
             policy=Policy(row["max_attempts"], AckMode(row["ack_mode"])),
             registered_at_ms=row["registered_at_ms"],
             heartbeat_at_ms=row["heartbeat_at_ms"],
-            gone_at_ms=row["gone_at_ms"],
-            gone_reason=row["gone_reason"],
         )
 
 

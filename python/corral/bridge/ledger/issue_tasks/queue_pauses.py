@@ -42,7 +42,6 @@ class QueuePause:
     since: datetime
     resets_at: datetime | None
     due_at: datetime  # when one task tries again
-    met_by: list[str]
     tries: int
     told: list[str]
 
