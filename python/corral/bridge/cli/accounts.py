@@ -2,7 +2,7 @@
 
 import click
 
-from corral.bridge.cli.jobs import with_ledger
+from corral.bridge.cli.jobs import load_settings, with_ledger
 from corral.core.cli import Output, json_option
 from corral.core.errors import UsageError
 
@@ -22,10 +22,8 @@ def take_over(output: Output, agents: tuple[str, ...]) -> None:
       a2a-bridge take-over
     """
     from corral.bridge.account.claims import allow_take_over
-    from corral.bridge.settings import BridgeSettings
-    from corral.core.settings import load
 
-    configured = load(BridgeSettings).agents
+    configured = load_settings().agents
     known = {key: agent.account for key, agent in configured.items() if agent.account}
     if not known:
         raise UsageError("no agent has an ordinary Matrix account")

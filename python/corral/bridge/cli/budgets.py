@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from corral.bridge.cli.jobs import with_ledger
+from corral.bridge.cli.jobs import load_settings, with_ledger
 from corral.core.cli import Output, json_option
 
 
@@ -19,10 +19,8 @@ def budgets(output: Output) -> None:
       a2a-bridge budgets
     """
     from corral.bridge.ledger.spending.budgets import list_budgets
-    from corral.bridge.settings import BridgeSettings
-    from corral.core.settings import load
 
-    limits = load(BridgeSettings).budgets
+    limits = load_settings().budgets
     rows = with_ledger(lambda ledger: list_budgets(ledger, limits))
     lines = [_format_row(row) for row in rows]
     if rows:

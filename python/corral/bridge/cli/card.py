@@ -4,6 +4,7 @@ import dataclasses
 
 import click
 
+from corral.bridge.cli.jobs import load_settings
 from corral.core.cli import Output, json_option
 from corral.core.errors import UsageError
 
@@ -25,10 +26,8 @@ def card(output: Output, agent: str) -> int:
 
     from corral.bridge import worker_options
     from corral.bridge.a2a.card_checks import check_agent
-    from corral.bridge.settings import BridgeSettings
-    from corral.core.settings import load
 
-    targets = worker_options.agent_targets(load(BridgeSettings))
+    targets = worker_options.agent_targets(load_settings())
     if agent not in targets:
         raise UsageError(f"no agent {agent!r} in the settings", hint=f"choose from {list(targets)}")
     report = asyncio.run(check_agent(targets[agent]))

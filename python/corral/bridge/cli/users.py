@@ -4,6 +4,7 @@ from pathlib import Path
 
 import click
 
+from corral.bridge.cli.jobs import load_settings
 from corral.core.cli import Output, json_option
 from corral.core.errors import ConfigError
 
@@ -33,9 +34,7 @@ def create_users(output: Output, file: Path, timeout: float) -> None:
     from pydantic import ValidationError
 
     from corral.bridge.matrix import provisioning
-    from corral.bridge.settings import BridgeSettings
     from corral.core.files import read_config
-    from corral.core.settings import load
 
     try:
         declared = provisioning.DeclaredUsers.model_validate(read_config(file))
@@ -43,5 +42,5 @@ def create_users(output: Output, file: Path, timeout: float) -> None:
         first = error.errors(include_input=False)[0]
         where = ".".join(str(key) for key in first["loc"])
         raise ConfigError(f"{file}: {where}: {first['msg']}") from None
-    changes = asyncio.run(provisioning.create_users(load(BridgeSettings), declared, timeout))
+    changes = asyncio.run(provisioning.create_users(load_settings(), declared, timeout))
     output.show({"ok": True, "changes": changes}, "\n".join(changes) or "nothing to create")
