@@ -23,6 +23,7 @@ from corral.core.imports import hide_ca_bundle
 
 if TYPE_CHECKING:
     from corral.core.diagnosis.listing import Query
+    from corral.gateway.settings import GatewaySettings
 
 
 class GatewayGroup(ProgramGroup):
@@ -73,11 +74,9 @@ def check_config(output: Output) -> None:
     Example:
       GATEWAY_CONFIG=gateway.json corral-gateway check-config
     """
-    from corral.core.settings import load
     from corral.core.system.sockets import check_path
-    from corral.gateway.settings import GatewaySettings
 
-    settings = load(GatewaySettings)
+    settings = _load_settings()
     check_path(settings.socket, "socket")
     agents = sorted(settings.agents)
     settings.stream(agents[0])  # checks that the Redis settings fit together
@@ -98,11 +97,9 @@ def status(output: Output) -> int:
     """
     defer_garbage_collection()
     from corral.core.diagnosis import findings
-    from corral.core.settings import load
-    from corral.gateway.settings import GatewaySettings
     from corral.gateway.status import read_status
 
-    checks, counts = asyncio.run(read_status(load(GatewaySettings)))
+    checks, counts = asyncio.run(read_status(_load_settings()))
     return findings.show(output, checks, **counts)
 
 
@@ -120,11 +117,9 @@ def doctor(output: Output) -> int:
       corral-gateway doctor
     """
     from corral.core.diagnosis import findings
-    from corral.core.settings import load
     from corral.gateway.doctor.collect import diagnose
-    from corral.gateway.settings import GatewaySettings
 
-    return findings.show(output, asyncio.run(diagnose(load(GatewaySettings))))
+    return findings.show(output, asyncio.run(diagnose(_load_settings())))
 
 
 @cli.command()
@@ -146,15 +141,10 @@ def tasks(output: Output, any_id: str | None, every: bool, limit: int) -> None:
       corral-gateway tasks 0123abcd
     """
     from corral.core.clock import wall_ms
-    from corral.core.errors import UnavailableError
-    from corral.core.settings import load
     from corral.core.sqlite import SqliteReader
     from corral.gateway import task_queries
-    from corral.gateway.settings import GatewaySettings
 
-    path = load(GatewaySettings).database
-    if not path.exists():
-        raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
+    path = _load_settings().find_database()
 
     async def ask() -> list[task_queries.Row]:
         async with SqliteReader(path) as reader:
@@ -182,24 +172,23 @@ def backup(output: Output) -> None:
     Example:
       corral-gateway backup
     """
-    from corral.core.errors import UnavailableError
-    from corral.core.settings import load
     from corral.core.sqlite.files import back_up
-    from corral.gateway.settings import GatewaySettings
 
-    path = load(GatewaySettings).database
-    if not path.exists():
-        raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
-    copy = back_up(path)
+    copy = back_up(_load_settings().find_database())
     output.show({"path": str(copy)}, str(copy))
 
 
-def _list_requests(query: Query) -> dict[str, Any]:
+def _load_settings() -> GatewaySettings:
     from corral.core.settings import load
     from corral.gateway.settings import GatewaySettings
+
+    return load(GatewaySettings)
+
+
+def _list_requests(query: Query) -> dict[str, Any]:
     from corral.gateway.status import list_requests
 
-    return asyncio.run(list_requests(load(GatewaySettings), query))
+    return asyncio.run(list_requests(_load_settings(), query))
 
 
 add_query_commands(cli, _list_requests, "tasks")

@@ -8,6 +8,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validat
 from pydantic_settings import SettingsConfigDict
 
 from corral.core.chat.commands import AgentKind
+from corral.core.errors import UnavailableError
 from corral.core.http.limits import HttpLimits
 from corral.core.redis import urls
 from corral.core.redis.settings import RedisSettings
@@ -232,6 +233,13 @@ class GatewaySettings(RedisSettings):
     @property
     def database(self) -> Path:
         return self.state_dir / "gateway.db"
+
+    def find_database(self) -> Path:
+        """Return `database`. Raises `UnavailableError` before the first start. Blocks."""
+        path = self.database
+        if not path.exists():
+            raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
+        return path
 
     @property
     def limits(self) -> Limits:

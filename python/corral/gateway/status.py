@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from corral.core.diagnosis import health, listing
 from corral.core.diagnosis.findings import Finding
-from corral.core.errors import ForeignDatabaseError, UnavailableError
+from corral.core.errors import ForeignDatabaseError
 from corral.core.http import probe
 from corral.core.sqlite import SqliteReader, load_sql
 from corral.core.wire import a2a
@@ -37,9 +37,7 @@ async def read_status(settings: GatewaySettings) -> tuple[list[Finding], dict[st
 
 async def list_requests(settings: GatewaySettings, query: listing.Query) -> dict[str, Any]:
     """List tasks. `sources` names the cowboy sources that the gateway publishes to."""
-    path = settings.database
-    if not await asyncio.to_thread(path.exists):
-        raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
+    path = await asyncio.to_thread(settings.find_database)
     sources = {name: f"{name}.{agent.source}" for name, agent in settings.agents.items()}
     blocked = [
         name for name, source in sources.items() if name in query.blocked or source in query.blocked
