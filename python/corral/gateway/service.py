@@ -19,7 +19,7 @@ from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteReader, loss
 from corral.core.system.suspend import SleepLog
 from corral.gateway import crashpoints, domain, expiry, late, store
-from corral.gateway.domain import Answer, Delivery, Limits, Send, State, Task
+from corral.gateway.domain import Answer, Delivery, Limits, Send, Task
 from corral.gateway.metrics import TaskCounts, count_tasks
 from corral.gateway.store import Caller, Page, TaskFilter
 
@@ -212,15 +212,6 @@ class Gateway:
             lambda conn: store.mark_published(conn, delivery, now_ms, entry_id),
             crashpoints.PUBLISHED,
             delivery.task.task_id,
-        )
-
-    async def settle(self, task_id: str, state: State, text: str) -> bool:
-        """Apply the agent's result. Return False if the task had already finished."""
-        now_ms = self.clock.wall_ms()
-        return await self._commit(
-            lambda conn: store.settle(conn, task_id, state, domain.storable(text), now_ms),
-            crashpoints.SETTLED,
-            task_id,
         )
 
     async def apply_answer(self, answer: Answer) -> bool:

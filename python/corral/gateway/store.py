@@ -458,15 +458,6 @@ async def probe(writer: SqliteWriter, reader: SqliteReader) -> None:
     await reader.fetch(SQL["answer"], row)
 
 
-def settle(conn: sqlite3.Connection, task_id: str, state: State, text: str, now_ms: int) -> bool:
-    """Apply the agent's result. Return False if it came too late and was only recorded."""
-    row = task_row(conn, task_id)
-    answer = Answer(
-        row["agent"], outbox_id="", entry_key="", task_id=task_id, state=state, text=text
-    )
-    return apply_to_task(conn, row, answer, now_ms)
-
-
 def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> bool:
     """Apply a reply, a notice or progress. Return whether it changed the task."""
     is_progress = answer.state is State.WORKING

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from corral.core.system import sockets
-from corral.gateway.domain import Answer, Delivery, Limits, State
+from corral.gateway.domain import Answer, Delivery, Limits, State, Task, entry_key
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 
@@ -56,3 +56,9 @@ async def settle(found: Gateway, one: Delivery) -> None:
         await found.apply_answer(
             Answer("scout", key, key, task_id, ENDS[word], rest, one.attachments)
         )
+
+
+async def reply(found: Gateway, task: Task, state: State, text: str) -> bool:
+    """Applies the agent's outbox entry for a task's first message, as the reader does."""
+    key = entry_key(task.client, task.messages[0].message_id)
+    return await found.apply_answer(Answer(task.agent, key, key, task.task_id, state, text))

@@ -11,6 +11,7 @@ from corral.gateway.domain import DAY_S, Limits, Send, State, Task
 from corral.gateway.errors import TaskNotFoundError, TasksFullError
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller, TaskFilter
+from tests.contract.gateway import kit
 
 ANN = Caller("ann", "scout")
 HOUR_S = 3_600
@@ -36,7 +37,7 @@ async def publish(gateway: Gateway) -> None:
 async def done(gateway: Gateway, message_id: str = "m-1") -> Task:
     task = await gateway.send(ANN, Send(message_id, "the question"))
     await publish(gateway)
-    await gateway.settle(task.task_id, State.COMPLETED, "the answer")
+    await kit.reply(gateway, task, State.COMPLETED, "the answer")
     return await gateway.get(ANN, task.task_id)
 
 
@@ -71,7 +72,7 @@ async def test_a_timeout_cancels_only_published_messages(
         assert (now.state, "in time" in now.text) == (State.FAILED, True)
     [told] = await found.take_deliveries("scout", 9)
     assert (told.kind, told.task.task_id) == ("cancel", taken.task_id)
-    assert not await found.settle(taken.task_id, State.COMPLETED, "too late")
+    assert not await kit.reply(found, taken, State.COMPLETED, "too late")
 
 
 @pytest.mark.suite("quick")
@@ -79,7 +80,7 @@ async def test_an_unanswered_question_times_out(found: Gateway, clock: ManualClo
     task = await found.send(ANN, Send("m-1", "ask"))
     await publish(found)
     clock.advance(DAY_S - 1)
-    await found.settle(task.task_id, State.INPUT_REQUIRED, "how many?")
+    await kit.reply(found, task, State.INPUT_REQUIRED, "how many?")
     clock.advance(DAY_S - 1)
     assert (await found.sweep()).ended == ()
     clock.advance(1)

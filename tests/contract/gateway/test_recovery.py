@@ -11,6 +11,7 @@ from corral.gateway.service import Gateway
 from corral.gateway.store import Caller
 from corral.local.servers.wait import until_async
 from corral.local.stack.cowboy import DAEMON, REDIS
+from tests.contract.gateway import kit
 from tests.contract.gateway.test_stream import ANN, SOURCE, WAIT_S, carried, passed_on, rested
 from tests.contract.kit import AGENT, CAT, House
 
@@ -102,7 +103,7 @@ async def test_large_messages_wait_for_room_and_keep_their_channels_order(tmp_pa
         tasks = [await gateway.send(ANN, Send(text[0], text, at)) for text, at in messages]
         assert await publish_all(gateway) == ["a", "b", "e"]
         assert await publish_all(gateway) == []
-        await gateway.settle(tasks[0].task_id, State.COMPLETED, "done")
+        await kit.reply(gateway, tasks[0], State.COMPLETED, "done")
         assert await publish_all(gateway) == ["c", "d"]
 
 

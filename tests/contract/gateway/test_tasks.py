@@ -20,6 +20,7 @@ from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller, TaskFilter
 from corral.local.servers.wait import until_async, until_true
+from tests.contract.gateway import kit
 from tests.contract.gateway.kit import AGENTS, CLIENTS
 
 ANN = Caller("ann", "scout")
@@ -105,7 +106,7 @@ async def test_cancel_of_what_the_agent_may_have_is_passed_on_after_it(alone: Ga
 async def test_late_answer_is_recorded_and_not_shown(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     await alone.cancel(ANN, task.task_id)
-    assert not await alone.settle(task.task_id, State.COMPLETED, "too late")
+    assert not await kit.reply(alone, task, State.COMPLETED, "too late")
     now = await alone.get(ANN, task.task_id)
     assert (now.state, now.text) == (State.CANCELED, "")
     assert [one.text for one in now.messages] == ["x"]
@@ -116,7 +117,7 @@ async def test_late_answer_is_recorded_and_not_shown(alone: Gateway) -> None:
 @pytest.mark.suite("quick")
 async def test_answer_that_cannot_be_stored(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
-    assert await alone.settle(task.task_id, State.COMPLETED, "a\0b\ud800c")
+    assert await kit.reply(alone, task, State.COMPLETED, "a\0b\ud800c")
     assert (await alone.get(ANN, task.task_id)).text == "a\ufffdb\ufffdc"
 
 
@@ -124,7 +125,7 @@ async def test_every_waiter_gets_the_result(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     waiting = [asyncio.create_task(alone.wait_until_resting(ANN, task.task_id)) for _ in range(5)]
     await asyncio.sleep(0)
-    await alone.settle(task.task_id, State.COMPLETED, "done")
+    await kit.reply(alone, task, State.COMPLETED, "done")
     assert {one.text for one in await asyncio.gather(*waiting)} == {"done"}
 
 
@@ -139,7 +140,7 @@ async def test_pages(alone: Gateway) -> None:
     made = [await alone.send(ANN, Send(f"m-{n}", "x", context_id="c")) for n in range(5)]
     await alone.send(ANN, Send("other", "x", context_id="d"))
     await until_true(lambda: alone.clock.wall_ms() > made[4].changed_at_ms, 30, "the clock")
-    await alone.settle(made[0].task_id, State.FAILED, "")
+    await kit.reply(alone, made[0], State.FAILED, "")
     first = await alone.page(ANN, TaskFilter(2, context_id="c"))
     assert [one.task_id for one in first.tasks] == [made[0].task_id, made[4].task_id]
     assert first.total == 5
@@ -313,7 +314,7 @@ async def test_a_disconnect_leaves_the_task_unchanged(door: Door) -> None:
     waiting.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await waiting
-    await door.gateway.settle(taken[0].task.task_id, State.COMPLETED, "done")
+    await kit.reply(door.gateway, taken[0].task, State.COMPLETED, "done")
     _, answer = await door.post(call("GetTask", id=taken[0].task.task_id))
     assert answer["result"]["status"]["state"] == "TASK_STATE_COMPLETED"
 
@@ -331,7 +332,7 @@ async def test_a_quick_result_is_in_the_response_if_the_client_prefers_to_wait(
         [delivery] = await until_async(lambda: door.gateway.take_deliveries("scout", 1), 60, "it")
         await door.gateway.mark_published(delivery)
         assert not response.done()
-        await door.gateway.settle(delivery.task.task_id, State.COMPLETED, "pong")
+        await kit.reply(door.gateway, delivery.task, State.COMPLETED, "pong")
     assert (await response)["status"]["state"] == f"TASK_STATE_{state}"
 
 
