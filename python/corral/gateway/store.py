@@ -188,11 +188,7 @@ def create_late_task(
         "client": "",
         "role": "user",
         "message_id": answer.entry_key,
-        "fingerprint": _NO_FINGERPRINT,
-        "text": "",
         "user": answer.user,
-        "traceparent": "",
-        "approval": "",
         "now_ms": now_ms,
     }
     _insert_message(conn, hidden, b"")
@@ -570,11 +566,7 @@ def _store_answer(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
             "client": row["client"],
             "role": "agent",
             "message_id": domain.status_id(row["task_id"], row["generation"] + 1),
-            "fingerprint": _NO_FINGERPRINT,
             "text": answer.text,
-            "user": "",
-            "traceparent": "",
-            "approval": "",
             "now_ms": now_ms,
         }
         _insert_message(conn, values, answer.attachments)
@@ -605,7 +597,9 @@ def _close_withdrawn_question(
 def _insert_message(
     conn: sqlite3.Connection, values: Mapping[str, Any], attachments: bytes
 ) -> int | None:
-    message = conn.execute(SQL["insert_message"], {"chat": "", **values}).lastrowid
+    empty = dict.fromkeys(("text", "user", "traceparent", "approval", "chat"), "")
+    row = {"fingerprint": _NO_FINGERPRINT, **empty, **values}
+    message = conn.execute(SQL["insert_message"], row).lastrowid
     if attachments:
         conn.execute(SQL["insert_attachments"], {"message": message, "items": attachments})
     return message
