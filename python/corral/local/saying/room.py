@@ -4,7 +4,6 @@ The bridge's ledger tells whether a post is the reply, and whether a reply will 
 """
 
 import argparse
-import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -58,16 +57,11 @@ async def say_in_room(
             person, room_id, given.answer, given.cancel, given.timeout_s, localpart, output=output
         )
         ledger = partial(_query_ledger, directory, agent)
-        tasks: list[asyncio.Task[object]] = [
-            asyncio.create_task(_wait_for_outcome(talk, ledger, given.text)),
-            asyncio.create_task(_wait_for_silence(talk, ledger)),
-        ]
         try:
-            await next(asyncio.as_completed(tasks))  # whichever ends first
+            await wait.run_until_first(
+                _wait_for_outcome(talk, ledger, given.text), _wait_for_silence(talk, ledger)
+            )
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
             if talk.asked:
                 print_trace_command(directory, talk.asked)
 

@@ -107,3 +107,14 @@ async def run_together(steps: Sequence[Coroutine[Any, Any, object]]) -> None:
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
+
+
+async def run_until_first(*steps: Coroutine[Any, Any, object]) -> None:
+    """The first step to end cancels the others. Its error is raised."""
+    tasks = [asyncio.create_task(step) for step in steps]
+    try:
+        await next(asyncio.as_completed(tasks))
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)

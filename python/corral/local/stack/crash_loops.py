@@ -1,6 +1,5 @@
 """End `corral up` with the cause when one of its processes keeps exiting."""
 
-import asyncio
 import os
 import signal
 from collections.abc import Coroutine, Iterable
@@ -10,6 +9,7 @@ from typing import Any, Final
 from corral.core.errors import UnavailableError
 from corral.core.text import printable
 from corral.local.hints import STORE_RUNBOOK
+from corral.local.servers import wait
 from corral.local.servers.supervisor import Event, Supervisor
 
 EXITS_MIN: Final = 5
@@ -29,14 +29,7 @@ class CrashLoopError(UnavailableError):
 
 async def run_watched(work: Coroutine[Any, Any, None], *supervisors: Supervisor) -> None:
     """Run `work`. If a process crash-loops, cancel it and raise `CrashLoopError`."""
-    tasks = [asyncio.create_task(work)]
-    tasks += [asyncio.create_task(_watch(supervisor)) for supervisor in supervisors]
-    try:
-        await next(asyncio.as_completed(tasks))  # whichever ends first
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+    await wait.run_until_first(work, *map(_watch, supervisors))
 
 
 async def _watch(supervisor: Supervisor) -> None:
