@@ -15,11 +15,11 @@ from typing import Any
 import redis
 import redis.asyncio
 
+from corral.core.clock import wall_ms
 from corral.demo.checker.evidence import Binding, Seen, Sent, sha, text
 from corral.demo.plan import Planned
 from corral.local.servers import wait
 from corral.local.servers.redis_client import client, command
-from corral.local.servers.supervisor import wall_ms
 from corral.local.stack.outbox import LOST, RETRY_S, SHOWN_MAX_CHARS, OutboxReader, Place
 
 

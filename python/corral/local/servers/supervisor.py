@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+from corral.core.clock import wall_ms
 from corral.core.errors import UnavailableError
 from corral.core.system import procfs
 from corral.local.servers import wait
@@ -48,10 +49,6 @@ Spawner = Callable[
     [Sequence[str], Mapping[str, str], Path, Path], Coroutine[None, None, Child | None]
 ]
 CommandLine = Callable[[int], Sequence[str]]  # by start number, from 0
-
-
-def wall_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 @dataclass(frozen=True)
