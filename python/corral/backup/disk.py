@@ -8,6 +8,7 @@ import grp
 import hashlib
 import os
 import pwd
+import shutil
 import sqlite3
 import stat
 import tarfile
@@ -111,16 +112,14 @@ def restore_file(source: Path, name: str, folder: int, owner: Owner) -> None:
     """Restore one file atomically, replacing any file of that name."""
     uid, gid = ids_of(owner)
     partial = f".{name}.partial"
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(partial, dir_fd=folder)
+    unlink(partial, folder)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
     with (
         _storage_errors(source),
         source.open("rb") as content,
         os.fdopen(os.open(partial, flags, 0o600, dir_fd=folder), "wb") as file,
     ):
-        while chunk := content.read(CHUNK_BYTES):
-            file.write(chunk)
+        shutil.copyfileobj(content, file, CHUNK_BYTES)
         file.flush()
         os.fchown(file.fileno(), uid, gid)
         os.fchmod(file.fileno(), int(owner.mode, 8))

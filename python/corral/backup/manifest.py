@@ -137,13 +137,9 @@ def verify(folder: Path, manifest: Manifest) -> None:
 
 def measure_file(path: Path) -> tuple[int, str]:
     """Size and SHA-256."""
-    digest = hashlib.sha256()
-    size = 0
     with path.open("rb") as file:
-        while chunk := file.read(CHUNK_BYTES):
-            digest.update(chunk)
-            size += len(chunk)
-    return size, digest.hexdigest()
+        digest = hashlib.file_digest(file, "sha256")
+        return file.tell(), digest.hexdigest()
 
 
 def _damage_error(path: Path, problem: str) -> StorageError:
