@@ -547,12 +547,6 @@ def _cut_at(text: str, limit: int) -> int:
     return end
 
 
-def split(text: str, part_max_bytes: int = PART_MAX_BYTES) -> list[str]:
-    """Split into parts of at most `part_max_bytes` as JSON, preferably after a line or word."""
-    parts, _ = _cut_plain(text, part_max_bytes, len(text))
-    return [part.text for part in parts] or [""]
-
-
 def _fits(text: str, limit: int) -> bool:
     return len(text) <= limit and _json_size(text) <= limit
 

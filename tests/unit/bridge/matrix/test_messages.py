@@ -16,10 +16,10 @@ from corral.bridge.matrix.messages import (
     PARTS_MAX,
     SHORTENED,
     RoomContents,
+    _cut_plain,
     is_placeholder,
     locate_job,
     part_id,
-    split,
 )
 from corral.bridge.origins import RULES_OF
 from corral.bridge.ports import Artifact, Place
@@ -29,6 +29,11 @@ THREAD = Place("!r", "$asked", "$root")
 SAY = RoomContents()
 EVENT_MAX_BYTES = 65_536
 ANY_TEXT = st.text(alphabet=st.characters(exclude_categories=()), max_size=60)
+
+
+def split(text: str, limit: int) -> list[str]:
+    parts, _ = _cut_plain(text, limit, len(text))
+    return [part.text for part in parts] or [""]
 
 
 def size(content: Any) -> int:
