@@ -11,8 +11,6 @@ import json
 import os
 import secrets
 import sys
-import urllib.error
-import urllib.request
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,6 +18,7 @@ from typing import Any
 
 from corral.core.errors import UnavailableError
 from corral.core.files import FileError, describe_loss, read_config
+from corral.core.http import probe
 from corral.local import hints
 from corral.local.notes import print_note
 from corral.local.servers import config_files, folder_names, wait
@@ -31,7 +30,6 @@ from corral.local.servers.tether import tethered
 PYTHON_VARIABLE = "CORRAL_SYNAPSE_PYTHON"
 SHARED_SECRET_FILE = "shared.secret"  # noqa: S105  a file name
 START_TIMEOUT_S = 120.0
-ANSWER_TIMEOUT_S = 5.0
 # Rate and burst limits far above anything that a test or a person reaches.
 UNLIMITED = {"per_second": 1_000_000, "burst_count": 1_000_000}
 FAILED_LOGINS = {"per_second": 0.1, "burst_count": 5}  # of one account
@@ -214,17 +212,7 @@ class Synapse(ServerProcess):
 
 def answers(url: str) -> bool:
     """Whether a homeserver responds at this URL. Blocks for at most a few seconds."""
-    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    try:
-        with without_proxy.open(
-            f"{url}/_matrix/client/versions", timeout=ANSWER_TIMEOUT_S
-        ) as response:
-            return bool(response.status == 200)
-    except urllib.error.HTTPError as error:
-        error.close()
-        return False
-    except OSError:
-        return False
+    return probe.fetch(f"{url}/_matrix/client/versions").status == 200
 
 
 def _rate(name: str) -> dict[str, Any]:
