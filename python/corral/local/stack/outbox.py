@@ -3,7 +3,7 @@
 import time
 from collections import deque
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 import redis
 
@@ -27,18 +27,6 @@ class Place(Protocol):
     def redis_socket(self) -> Address: ...
 
     def source_login(self, agent: str, source: str) -> Login: ...
-
-
-class Reply(NamedTuple):
-    source: str
-    outcome: str
-    turn_id: str
-    content: str
-
-
-def show(seen: Reply) -> None:
-    """Print one reply or notice, with its turn id."""
-    print(f"{seen.source}: {seen.outcome} ({seen.turn_id}): {seen.content!r}", flush=True)
 
 
 class OutboxReader:
@@ -121,7 +109,7 @@ class OutboxReader:
             return fields.get(name, b"").decode(errors="backslashreplace")
 
         content = read(b"content")[:SHOWN_MAX_CHARS]
-        show(Reply(self.source, read(b"outcome"), read(b"turn_id"), content))
+        print(f"{self.source}: {read(b'outcome')} ({read(b'turn_id')}): {content!r}", flush=True)
 
 
 def _is_entry_list(row: object) -> bool:
