@@ -11,6 +11,7 @@ import signal
 import termios
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Mapping
+from dataclasses import asdict
 from typing import Any, Final
 
 from corral.core.clock import mono_s
@@ -181,10 +182,10 @@ class Host:
             case "readiness":
                 wake_fields = fields.get("wake")
                 wake = None if wake_fields is None else hostwire.parse_wake(wake_fields)
-                return hostwire.readiness_as_dict(await self._readiness(wake))
+                return asdict(await self._readiness(wake))
             case "inject":
                 injection = await self._inject(hostwire.parse_wake(fields.get("wake")))
-                return hostwire.injection_as_dict(injection)
+                return asdict(injection)
             case "capture":
                 return {"lines": list(self._emulator.screen().texts)}
             case "explain":

@@ -40,17 +40,9 @@ def parse_wake(fields: object) -> Wake:
     return Wake(**{**fields, "earlier_attempts": tuple(fields["earlier_attempts"])})
 
 
-def readiness_as_dict(readiness: Readiness) -> dict[str, object]:
-    return dict(vars(readiness))
-
-
 def parse_readiness(fields: Mapping[str, Any]) -> Readiness:
     """Raises `ValueError` or `KeyError` on invalid input."""
     return Readiness(Ready(fields["state"]), str(fields["reason"]), bool(fields["pasted"]))
-
-
-def injection_as_dict(injection: Injection) -> dict[str, object]:
-    return dict(vars(injection))
 
 
 def parse_injection(fields: Mapping[str, Any]) -> Injection:

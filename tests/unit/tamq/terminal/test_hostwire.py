@@ -1,5 +1,6 @@
 """Messages between the daemon and `tamq run` round-trip, and invalid ones are rejected."""
 
+from dataclasses import asdict
 from typing import Any
 
 import pytest
@@ -32,10 +33,10 @@ def test_a_wake_round_trips(
 
 def test_results_round_trip() -> None:
     for readiness in (Readiness(state, "reason", state is Ready.READY) for state in Ready):
-        line = frames.encode(hostwire.readiness_as_dict(readiness))
+        line = frames.encode(asdict(readiness))
         assert hostwire.parse_readiness(frames.decode(line)) == readiness
     for injection in (Injection(outcome, "reason", True, 3) for outcome in Outcome):
-        line = frames.encode(hostwire.injection_as_dict(injection))
+        line = frames.encode(asdict(injection))
         assert hostwire.parse_injection(frames.decode(line)) == injection
 
 
