@@ -69,7 +69,8 @@ async def pass_limits_and_outage(lab, agent, outage_s, *variables):
         await until_true(lambda: len(lines(log)) == count, PATIENCE_S, f"step {count}")
 
     async def skip_backoff():
-        await query(chain, DUE)
+        # The bridge starts no retry that changes while it reads the room, so a due one is left.
+        await query(chain, f"{DUE} AND retry_at > now()")
         return len(lines(log)) == 5
 
     async with chain, NioPerson(chain.person.url, "ann") as person:

@@ -85,7 +85,7 @@ def test_one_message_becomes_a_pull_request_through_a_rate_limit_and_a_switch(gu
     guest.run("touch /run/switch")
 
     def has_resumed():
-        guest.query(DUE)
+        guest.query(f"{DUE} AND retry_at > now()")
         return "switched" in guest.run(f"find {HOME} -name steps -exec cat {{}} + || true")
 
     wait.until(has_resumed, WAIT_S, "the retry after the switch")
