@@ -14,7 +14,7 @@ import pytest_asyncio
 
 from corral.bridge.intake.commands.retries import GO_ON
 from corral.bridge.worker.following.steps import SILENT
-from corral.local.servers.wait import at, until_true
+from corral.local.servers.wait import at, until_async, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE
 from corral.runner.acp.machine.own_turns import REPORT_GRACE_S
@@ -270,7 +270,15 @@ async def test_a_subagents_usage_limit_is_a_failure(chain, chat):
     assert (await chat.final("I will push"))["body"] == "I will push"
     await chat.ask("!stop")
     await chat.sees("Canceled by")
-    assert await chat.command("!status") == "No open requests in this room."
+
+    async def is_idle():
+        """Late output is an open request until the bridge has posted or dropped it."""
+        status = await chat.command("!status")
+        assert "retry" not in status
+        return status == "No open requests in this room."
+
+    await until_async(is_idle, PATIENCE_S, "no open request")
+    assert len(chat.posts("I will continue")) == 1
 
 
 @also_sandboxed
