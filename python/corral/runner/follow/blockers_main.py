@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from pathlib import Path
 
 from corral.core.wire.issues import IssueState
 from corral.runner.follow.blocker_polls import BlockerFindings, BlockerPoll
@@ -10,7 +9,6 @@ from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.api.issue_links import IssueName, read_blockers
-from corral.runner.forge.api.response_cache import ResponseCache
 from corral.runner.forge.child_messages import serve_request
 from corral.runner.issues.cycles import BlockerGraph
 from corral.runner.issues.facts import IssueFacts
@@ -26,9 +24,7 @@ async def run_poll(poll: BlockerPoll) -> BlockerFindings:
     found: dict[int, IssueFacts] = {}
     async with open_forge(poll.route) as forge:
         client = forge.client
-        if forge.has_conditional_requests:
-            client.cache = ResponseCache(Path(poll.response_cache), poll.route)
-            client.cache.remove_unused()
+        forge.use_cache(poll.response_cache)
 
         def may_ask() -> bool:
             return client.requests < poll.requests_max

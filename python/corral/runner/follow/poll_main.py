@@ -8,11 +8,11 @@ forge's or the network's, and the poll ends. Otherwise it concerns only that one
 """
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable
 from dataclasses import replace
 from http import HTTPStatus
 from itertools import chain, zip_longest
-from pathlib import Path
 from typing import Final
 
 from corral.core import codec
@@ -25,9 +25,8 @@ from corral.runner.follow.poll_messages import (
 from corral.runner.follow.quotas import update_quotas
 from corral.runner.follow.snapshots import ReadDepth, Snapshot, add_reviews
 from corral.runner.forge.api.base import Forge
-from corral.runner.forge.api.client import SHAPE_ERRORS, ForgeError
+from corral.runner.forge.api.client import SHAPE_ERRORS, ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.api.response_cache import ResponseCache
 from corral.runner.forge.child_messages import serve_request
 from corral.runner.forge.commands import stacks
 from corral.runner.forge.facts import Pull
@@ -84,21 +83,12 @@ async def run_poll(request: PollRequest) -> PollResult:
 
     After an error of the forge or the timeout, the result has what was read until then.
     """
-    poll = None
-    result = PollResult()
-    try:
-        async with open_forge(request.route) as forge, asyncio.timeout(TIMEOUT_S):
-            if request.response_cache and forge.has_conditional_requests:
-                forge.client.cache = ResponseCache(Path(request.response_cache), request.route)
-                forge.client.cache.remove_unused()
-            poll = _Poll(forge, request)
-            result = PollResult(is_complete=await poll.read_all())
-    except (ForgeError, TimeoutError) as error:
-        result = describe_failure(error)
-    return poll.complete_result(result) if poll else result
+    async with open_forge(request.route) as forge:
+        poll = _Poll(forge, request)
+        return poll.complete_result(await poll.run())
 
 
-def describe_failure(error: ForgeError | TimeoutError) -> PollResult:
+def _describe_failure(error: ForgeError | TimeoutError) -> PollResult:
     """Return the result of a poll that this error has ended."""
     if isinstance(error, TimeoutError):
         return PollResult(error="the forge does not respond in time")
@@ -110,12 +100,51 @@ def describe_failure(error: ForgeError | TimeoutError) -> PollResult:
     return result
 
 
-class _Poll:
-    """One poll in progress, which reads pull requests' status and reviews from the forge."""
+class BasePoll(ABC):
+    """One poll in progress, with its limits of time and requests. Subclasses say what it reads."""
 
     def __init__(self, forge: Forge, request: PollRequest) -> None:
         self._forge = forge
         self._request = request
+        self._started_s = mono_s()
+
+    async def run(self) -> PollResult:
+        """Read until the end, an error of the forge or the timeout. Return that with its cost."""
+        self._forge.use_cache(self._request.response_cache)
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                with convert_shape_errors(self._request.route):
+                    result = await self._read_all()
+        except (ForgeError, TimeoutError) as error:
+            result = _describe_failure(error)
+        client = self._forge.client
+        wait_s = max(result.wait_s, client.wait_s)
+        return result._replace(requests=client.requests, wait_s=wait_s, limits=client.limits)
+
+    @abstractmethod
+    async def _read_all(self) -> PollResult: ...
+
+    def _has_time(self) -> bool:
+        return mono_s() - self._started_s < START_MAX_S
+
+    def _has_requests(self, requests_max: int, kept_share: float = 0) -> bool:
+        """Whether the poll has made fewer requests than this, and has time and quota for more.
+
+        `kept_share` of each limit's bucket must stay unused.
+        """
+        if not self._has_time():
+            return False
+        client = self._forge.client
+        quotas = update_quotas(self._request.quotas, client.limits, wall_ms()).values()
+        has_quotas = all(quota.level > quota.size * kept_share for quota in quotas)
+        return has_quotas and client.requests < requests_max
+
+
+class _Poll(BasePoll):
+    """One poll in progress, which reads pull requests' status and reviews from the forge."""
+
+    def __init__(self, forge: Forge, request: PollRequest) -> None:
+        super().__init__(forge, request)
         self._snapshots: dict[int, Snapshot | None] = {}
         self._tried: set[int] = set()
         self._checked: list[int] = []
@@ -126,28 +155,23 @@ class _Poll:
         self._refusal = ""
         self._errors: dict[int, str] = {}
         self._part_error = ""  # of the pull request that is being read
-        self._started_s = mono_s()
 
     def complete_result(self, result: PollResult) -> PollResult:
-        """Add the pull requests read so far, and the API calls spent, to the poll's result.
+        """Add the pull requests read so far to the result of `run`.
 
-        `result` says only how the poll has ended, so an error loses nothing that was read before
-        it.
+        That says only how the poll has ended, so an error loses nothing that was read before it.
         """
         return result._replace(
             snapshots=self._snapshots,
             errors=self._errors,
             checked=self._checked,
             unchanged=self._unchanged,
-            requests=self._forge.client.requests,
             list_requests=self._list_requests,
             refusal=result.refusal or self._refusal,
-            wait_s=max(result.wait_s, self._forge.client.wait_s),
-            limits=self._forge.client.limits,
         )
 
-    async def read_all(self) -> bool:
-        """Read pull requests until the API calls run out. Return whether all due were tried.
+    async def _read_all(self) -> PollResult:
+        """Read pull requests until the API calls run out. It is complete if all due were tried.
 
         The changed and the due ones alternate, so that neither kind starves the other. Then come
         those whose base has moved, those that can wait, and those that failed last time. At least
@@ -162,14 +186,14 @@ class _Poll:
         if not await self._read_due([target for target in due if not target.is_failing]):
             if failing and self._has_time():
                 await self._read(failing[0])
-            return False
+            return PollResult()
         await self._read_spare(
             [target for target in request.targets if target.can_wait and target.depth]
         )
         if not await self._read_due(failing):
-            return False
+            return PollResult()
         await self._read_spare([one for one in request.targets if not _has_ended(one.snapshot)])
-        return True
+        return PollResult(is_complete=True)
 
     async def _read_due(self, targets: list[PollTarget]) -> bool:
         """Read those of the targets that are not read yet, and return whether all were tried."""
@@ -189,23 +213,8 @@ class _Poll:
             if target.number not in self._tried:
                 await self._read(_deepen(target, ReadDepth.CHECKS))
 
-    def _has_time(self) -> bool:
-        return mono_s() - self._started_s < START_MAX_S
-
     def _has_spare_requests(self) -> bool:
         return self._has_requests(self._request.spare_requests, kept_share=0.5)
-
-    def _has_requests(self, requests_max: int, kept_share: float = 0) -> bool:
-        """Whether the poll has made fewer requests than this, and has time and quota for more.
-
-        `kept_share` of each limit's bucket must stay unused.
-        """
-        if not self._has_time():
-            return False
-        client = self._forge.client
-        quotas = update_quotas(self._request.quotas, client.limits, wall_ms()).values()
-        has_quotas = all(quota.level > quota.size * kept_share for quota in quotas)
-        return has_quotas and client.requests < requests_max
 
     async def _add_listed(self, due: list[PollTarget]) -> list[PollTarget]:
         """Return the due pull requests, with those that the list or a moved base calls for.

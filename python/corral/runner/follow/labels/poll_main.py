@@ -3,25 +3,20 @@
 It prints a `PollResult`, which has the poll's cost and errors, and its `Findings`.
 """
 
-import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
-from pathlib import Path
 from typing import Final
 
-from corral.core.clock import mono_s, wall_ms
 from corral.core.wire.values import format_text
 from corral.runner.follow.labels import rules
 from corral.runner.follow.labels.rules import Findings, LabelRecord, LabelRequest, Mark, Reading
-from corral.runner.follow.poll_main import START_MAX_S, TIMEOUT_S, describe_failure
+from corral.runner.follow.poll_main import BasePoll
 from corral.runner.follow.poll_messages import PollRequest, PollResult
-from corral.runner.follow.quotas import update_quotas
 from corral.runner.forge.api.base import Forge, format_time
 from corral.runner.forge.api.client import ForgeError, convert_shape_errors
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.api.response_cache import ResponseCache
 from corral.runner.forge.child_messages import serve_request
 from corral.runner.forge.facts import Issue
 from corral.runner.forge.statuses import fact_readers
@@ -38,52 +33,44 @@ async def run_poll(label_request: LabelRequest) -> tuple[PollResult, Findings]:
     """Read what has changed since the record. After an error, return what was read until then."""
     request, record = label_request
     async with open_forge(request.route) as forge:
-        client = forge.client
-        if request.response_cache and forge.has_conditional_requests:
-            client.cache = ResponseCache(Path(request.response_cache), request.route)
-            client.cache.remove_unused()
         poll = _Poll(forge, request, record)
-        try:
-            async with asyncio.timeout(TIMEOUT_S):
-                with convert_shape_errors(request.route):
-                    result = await poll.read_all()
-        except (ForgeError, TimeoutError) as error:
-            result = describe_failure(error)
-    wait_s = max(result.wait_s, client.wait_s)
-    result = result._replace(requests=client.requests, wait_s=wait_s, limits=client.limits)
+        result = await poll.run()
     return result, Findings(poll.time, poll.listed, poll.readings)
 
 
-class _Poll:
+def format_forge_time(forge: Forge, before: timedelta = timedelta()) -> str:
+    """Return the forge's time at its first response, or so much before that."""
+    date = forge.client.first_date
+    now = parsedate_to_datetime(date) if date else datetime.now(UTC)
+    return format_time((now - before).isoformat())
+
+
+class _Poll(BasePoll):
     """One poll in progress."""
 
     def __init__(self, forge: Forge, request: PollRequest, record: LabelRecord) -> None:
+        super().__init__(forge, request)
         self.time = ""
         self.listed: Sequence[int] = ()
         self.readings: list[Reading] = []
-        self._forge = forge
-        self._request = request
         self._record = record
         self._settled_before = ""
-        self._started_s = mono_s()
 
-    async def read_all(self) -> PollResult:
+    async def _read_all(self) -> PollResult:
         """List the issues, and read the changed ones while there are requests, but at least one.
 
         One that cannot be read hides no other.
         """
         listed = await self._forge.list_labelled_issues(self._record.label)
         issues = {issue.number: issue for issue in listed}
-        date = self._forge.client.first_date
-        now = parsedate_to_datetime(date) if date else datetime.now(UTC)
-        self.time = format_time(now.isoformat())
+        self.time = format_forge_time(self._forge)
         self.listed = sorted(issues)
-        self._settled_before = format_time((now - UNSETTLED).isoformat())
+        self._settled_before = format_forge_time(self._forge, UNSETTLED)
         if not self._record.since:
             return PollResult(is_complete=True)
         result = PollResult(is_complete=True)
         for number in self._list_changed(issues):
-            if self.readings and not self._has_requests():
+            if self.readings and not self._has_requests(self._request.requests_max):
                 return result._replace(is_complete=False)
             try:
                 with convert_shape_errors(self._forge.route):
@@ -101,14 +88,6 @@ class _Poll:
         new = sorted(issues.keys() - marks.keys(), key=lambda one: (one in self._record.old, one))
         kept = sorted(issues.keys() & marks.keys())
         return [*gone, *new, *(one for one in kept if marks[one].updated != issues[one].updated)]
-
-    def _has_requests(self) -> bool:
-        client = self._forge.client
-        if mono_s() - self._started_s >= START_MAX_S:
-            return False
-        quotas = update_quotas(self._request.quotas, client.limits, wall_ms()).values()
-        has_quotas = all(quota.level > 0 for quota in quotas)
-        return has_quotas and client.requests < self._request.requests_max
 
     async def _read(self, number: int, listed: Issue | None) -> Reading:
         """Read one issue's label. A list in pages can miss an issue, so an absence is checked."""

@@ -5,6 +5,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from http import HTTPStatus
+from pathlib import Path
 from typing import Any, ClassVar, Final
 from urllib.parse import quote, urlsplit
 
@@ -13,6 +14,7 @@ import aiohttp
 from corral.core.issue_labels import is_same_label
 from corral.core.wire.issues import PullLink
 from corral.runner.forge.api.client import Client, ForgeError, convert_shape_errors
+from corral.runner.forge.api.response_cache import ResponseCache
 from corral.runner.forge.facts import (
     TIME_FORMAT,
     Check,
@@ -56,6 +58,12 @@ class Forge(ABC):
         self._branches: dict[str, Any] = {}
         self._own_login: str | None = None
         self._writers: dict[str, bool | None] = {}
+
+    def use_cache(self, directory: str) -> None:
+        """Make requests conditional, if there is a directory and the forge does not count those."""
+        if directory and self.has_conditional_requests:
+            self.client.cache = ResponseCache(Path(directory), self.route)
+            self.client.cache.remove_unused()
 
     async def read_repository(self) -> Any:
         """Return the repository's JSON, which is read once. Raises if the token cannot see it."""
