@@ -313,10 +313,8 @@ class Poller:
     async def _run_child(self, request: PollRequest) -> PollResult:
         """Run one poll in a child process, and note its cost and any rate limit or refusal."""
         module = f"{__package__}.poll_main"
-        result = await call_child(self._context.git, module, request, PollResult, CHILD_TIMEOUT_S)
-        if isinstance(result, ChildFailure):
-            result = charge_failure(self._context.budgets, request, result)
-        self._context.budgets.spend(request.route, result.requests, result.limits, result.wait_s)
+        output = await call_child(self._context.git, module, request, PollResult, CHILD_TIMEOUT_S)
+        result = charge_poll(self._context.budgets, request, output)
         self._list_requests = result.list_requests or self._list_requests
         self._failures.record_poll(result)
         return result
@@ -398,13 +396,16 @@ class Poller:
                 return
 
 
-def charge_failure(
-    budgets: RequestBudgets, request: PollRequest, failure: ChildFailure
+def charge_poll(
+    budgets: RequestBudgets, request: PollRequest, result: PollResult | ChildFailure
 ) -> PollResult:
-    """Return the result of a failed child, which counts as having used all allowed requests."""
-    budgets.empty_quotas(request.route)
-    error = f"the polling process has failed: {failure.error}"
-    return PollResult(requests=request.requests_max, error=error)
+    """Deduct a poll's requests, and return its result. A failed child has used all that it may."""
+    if isinstance(result, ChildFailure):
+        budgets.empty_quotas(request.route)
+        error = f"the polling process has failed: {result.error}"
+        result = PollResult(requests=request.requests_max, error=error)
+    budgets.spend(request.route, result.requests, result.limits, result.wait_s)
+    return result
 
 
 def _may_reappear(record: PullRecord, now_ms: int) -> bool:

@@ -23,7 +23,7 @@ from corral.runner.follow.poller import (
     CUT_SHORT_INTERVAL_S,
     READING_REQUESTS,
     PollerContext,
-    charge_failure,
+    charge_poll,
 )
 from corral.runner.follow.snapshots import parse_time_ms
 from corral.runner.forge.child_calls import ChildFailure, call_child
@@ -128,11 +128,8 @@ class LabelPoller:
             tuple[PollResult, Findings],
             CHILD_TIMEOUT_S,
         )
-        if isinstance(output, ChildFailure):
-            output = charge_failure(budgets, request, output), Findings()
-        result, findings = output
-        budgets.spend(route, result.requests, result.limits, result.wait_s)
-        return result, findings
+        result, findings = (output, Findings()) if isinstance(output, ChildFailure) else output
+        return charge_poll(budgets, request, result), findings
 
     def _apply(self, project: str, stored: LabelRecord, findings: Findings) -> None:
         """Send the events of a poll, and then record them. Raises `OSError`."""

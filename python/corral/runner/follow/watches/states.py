@@ -13,7 +13,7 @@ from corral.runner.follow.poller import (
     CHILD_TIMEOUT_S,
     READING_REQUESTS,
     PollerContext,
-    charge_failure,
+    charge_poll,
 )
 from corral.runner.follow.watches.messages import StateFindings, StateRequest
 from corral.runner.forge.child_calls import ChildFailure, call_child
@@ -86,11 +86,9 @@ class StatePoller:
                 tuple[PollResult, StateFindings],
                 CHILD_TIMEOUT_S,
             )
-            if isinstance(output, ChildFailure):
-                output = charge_failure(budgets, limits, output), StateFindings()
-            result, findings = output
-            budgets.spend(route, result.requests, result.limits, result.wait_s)
-        self._apply(names, findings)
+            end, found = (output, StateFindings()) if isinstance(output, ChildFailure) else output
+            result = charge_poll(budgets, limits, end)
+        self._apply(names, found)
         has_failed = bool(result.error or result.refusal or result.is_rate_limited)
         if has_failed and not self.staleness:
             error = result.error or result.refusal or "the forge's rate limit is reached"
