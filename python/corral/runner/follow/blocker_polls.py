@@ -5,10 +5,9 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from corral.core import logs
 from corral.runner.follow.request_budget import RequestBudgets
 from corral.runner.forge.api.rate_limits import RateLimit
-from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
+from corral.runner.forge.child_calls import ask_forge
 from corral.runner.issues.facts import IssueFacts
 from corral.runner.projects.repositories.git import Git
 from corral.runner.protocol.forge_route import ForgeRoute
@@ -17,8 +16,6 @@ FORGE_TIMEOUT_S = 14.0
 BUDGET_TIMEOUT_S = 20.0
 REQUESTS_PER_ISSUE: Final = 3
 _CHILD: Final = f"{__package__}.blockers_main"
-
-_log = logs.get("cowboy.runner")
 
 
 class BlockerPoll(NamedTuple):
@@ -60,9 +57,8 @@ async def _run_child(
     levels = [budget.level, *(quota.level for quota in budget.quotas.values())]
     allowed = max(1, int(min(levels)))
     poll = BlockerPoll(route, numbers, allowed, str(budgets.response_cache), FORGE_TIMEOUT_S)
-    found = await call_child(git, _CHILD, poll, BlockerFindings, START_TIMEOUT_S + FORGE_TIMEOUT_S)
-    if isinstance(found, ChildFailure):  # it may have used all that it was allowed
-        _log.warning("forge_not_asked", error=found.error)
+    found = await ask_forge(git, _CHILD, poll, BlockerFindings)
+    if found is None:  # it may have used all that it was allowed
         budgets.empty_quotas(route)
         found = BlockerFindings({}, allowed, {}, 0)
     budgets.spend(route, found.requests, found.limits, found.wait_s)

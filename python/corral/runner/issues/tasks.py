@@ -11,7 +11,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from corral.core import logs
 from corral.core.text import join_paragraphs
 from corral.core.wire.issue_looks import LookQuery
 from corral.core.wire.issues import (
@@ -28,7 +27,7 @@ from corral.core.wire.issues import (
     describe_assignees,
 )
 from corral.core.wire.run_facts import RunFacts
-from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
+from corral.runner.forge.child_calls import ask_forge
 from corral.runner.forge.child_messages import IssueQuery
 from corral.runner.forge.conversations import SHARED_HOME, read_home
 from corral.runner.forge.records import hand_overs, journal, outcomes
@@ -51,8 +50,6 @@ BRANCHES_MAX: Final = 4  # of each of those
 _CHILD: Final = f"{__package__}.lookup_main"
 
 type PollBlockers = Callable[[ForgeRoute, Sequence[int]], Awaitable[Mapping[int, IssueFacts]]]
-
-_log = logs.get("cowboy.runner")
 
 
 class Start(NamedTuple):
@@ -272,12 +269,8 @@ class IssueTasks:
             return []
         wanted = {number: list(names) for number, names in branches.items()}
         query = IssueQuery(route, wanted, FORGE_TIMEOUT_S, **options)
-        timeout_s = START_TIMEOUT_S + FORGE_TIMEOUT_S
-        found = await call_child(self._git, _CHILD, query, list[IssueFacts], timeout_s)
-        if isinstance(found, ChildFailure):
-            _log.warning("forge_not_asked", error=found.error)
-            return [IssueFacts()] * len(branches)
-        return found
+        found = await ask_forge(self._git, _CHILD, query, list[IssueFacts])
+        return found or [IssueFacts()] * len(branches)
 
 
 def report_obstacle(found: Result) -> RunResult:

@@ -3,11 +3,10 @@
 from pathlib import Path
 from typing import Final
 
-from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.issue_comments import CommentQuery, CommentReport, Receipt
 from corral.runner.crashpoints import COMMENT_WRITTEN
-from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
+from corral.runner.forge.child_calls import ask_forge
 from corral.runner.forge.child_messages import CommentOrders
 from corral.runner.forge.setup.identity import identify_repository
 from corral.runner.projects.repositories.git import Git
@@ -15,8 +14,6 @@ from corral.runner.protocol.plan import AcpPlan
 
 FORGE_TIMEOUT_S: Final = 40.0
 _CHILD: Final = f"{__package__}.issue_main"
-
-_log = logs.get("cowboy.runner")
 
 
 async def write_comments(
@@ -34,10 +31,8 @@ async def write_comments(
     lock = (channels / "comment-locks" / query.repository).absolute()
     label = settings.get("issue_label") or ""
     request = CommentOrders(route, query.orders, label, str(lock), FORGE_TIMEOUT_S)
-    timeout_s = START_TIMEOUT_S + FORGE_TIMEOUT_S
-    receipts = await call_child(git, _CHILD, request, list[Receipt], timeout_s)
+    receipts = await ask_forge(git, _CHILD, request, list[Receipt])
     crashpoint(COMMENT_WRITTEN)
-    if isinstance(receipts, ChildFailure):
-        _log.warning("forge_not_asked", error=receipts.error)
+    if receipts is None:
         return for_later
     return CommentReport(is_enabled=True, receipts=tuple(receipts))

@@ -3,8 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from corral.core import logs
-from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
+from corral.runner.forge.child_calls import ask_forge
 from corral.runner.forge.child_messages import BranchQuery
 from corral.runner.forge.records import home_branches
 from corral.runner.forge.reporting import push_texts
@@ -17,8 +16,6 @@ ENDED_MAX: Final = 1024
 _CHILD: Final = f"{__package__}.lookup_main"
 
 _Key = tuple[str, str, int]  # a repository, a branch and the number of its pushes
-
-_log = logs.get("cowboy.runner")
 
 
 class Lookups:
@@ -48,11 +45,7 @@ class Lookups:
             return {}
         keys = {branch: _build_key(route, branch) for branch in branches}
         query = BranchQuery(route, branches, wants_checks, FORGE_TIMEOUT_S)
-        timeout_s = START_TIMEOUT_S + FORGE_TIMEOUT_S
-        statuses = await call_child(self._git, _CHILD, query, dict[str, Status], timeout_s)
-        if isinstance(statuses, ChildFailure):
-            _log.warning("forge_not_asked", error=statuses.error)
-            return {}
+        statuses = await ask_forge(self._git, _CHILD, query, dict[str, Status]) or {}
         for branch, status in statuses.items():
             self._remember_if_ended(keys[branch], status)
         return statuses

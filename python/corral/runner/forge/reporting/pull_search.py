@@ -7,10 +7,9 @@ or stem, follows from its conversation's id.
 from collections.abc import Sequence
 from typing import Final
 
-from corral.core import logs
 from corral.core.wire.issue_pulls import PullQuery, PullReport
 from corral.core.wire.issues import Result
-from corral.runner.forge.child_calls import START_TIMEOUT_S, ChildFailure, call_child
+from corral.runner.forge.child_calls import ask_forge
 from corral.runner.forge.child_messages import PullSearch
 from corral.runner.forge.records import journal
 from corral.runner.forge.reporting import push_texts
@@ -26,8 +25,6 @@ FORGE_TIMEOUT_S = 20.0
 BRANCHES_MAX: Final = 4  # of each conversation
 _CHILD: Final = f"{__package__}.pull_search_main"
 
-_log = logs.get("cowboy.runner")
-
 
 async def find_pulls(
     plan: AcpPlan, git: Git, query: PullQuery, channels: Sequence[Channel]
@@ -39,12 +36,8 @@ async def find_pulls(
         return unknown
     branches = [_list_branches(plan, channel, query.project) for channel in channels]
     search = PullSearch(route, branches, FORGE_TIMEOUT_S)
-    timeout_s = START_TIMEOUT_S + FORGE_TIMEOUT_S
-    found = await call_child(git, _CHILD, search, list[Result | None], timeout_s)
-    if isinstance(found, ChildFailure):
-        _log.warning("forge_not_asked", error=found.error)
-        return unknown
-    return PullReport(found)
+    found = await ask_forge(git, _CHILD, search, list[Result | None])
+    return unknown if found is None else PullReport(found)
 
 
 def _list_branches(plan: AcpPlan, channel: Channel, project: str) -> list[str]:
