@@ -25,7 +25,12 @@ from corral.runner.follow.poll_messages import (
 from corral.runner.follow.quotas import update_quotas
 from corral.runner.follow.snapshots import ReadDepth, Snapshot, add_reviews
 from corral.runner.forge.api.base import Forge
-from corral.runner.forge.api.client import SHAPE_ERRORS, ForgeError, convert_shape_errors
+from corral.runner.forge.api.client import (
+    SHAPE_ERRORS,
+    ForgeError,
+    IgnoreRefusal,
+    convert_shape_errors,
+)
 from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.child_messages import serve_request
 from corral.runner.forge.commands import stacks
@@ -337,15 +342,12 @@ class _Poll(BasePoll):
     async def _read_merged(self, pull: Pull) -> Snapshot:
         """Read where a merge has taken the work. If the forge refuses, only the base is known."""
         snapshot = Snapshot(Status(pull.head, pull), is_stacked=True)
-        try:
+        with IgnoreRefusal():
             if await stacks.is_main_branch(self._forge, pull.base):
                 return replace(snapshot, is_stacked=False)
             path = await stacks.trace_merge(self._forge, pull)
-        except ForgeError as error:
-            if not error.is_refusal:
-                raise
-            return snapshot
-        return replace(snapshot, lacking_base=path.lacking)
+            return replace(snapshot, lacking_base=path.lacking)
+        return snapshot
 
     async def _read_open(self, target: PollTarget, pull: Pull) -> Snapshot:
         """Read an open pull request's status and reviews.

@@ -75,6 +75,16 @@ def convert_shape_errors(route: ForgeRoute) -> Iterator[None]:
         raise ForgeError(message, hint="check the project's forge and forge_url") from error
 
 
+class IgnoreRefusal:
+    """A context that goes on after its block if the forge refuses a call in it."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        return isinstance(error, ForgeError) and error.is_refusal
+
+
 class Client:
     """An HTTP client for one repository's API, which adds the token and raises `ForgeError`.
 
@@ -125,12 +135,9 @@ class Client:
 
     async def read_if_allowed(self, path: str, **query: object) -> Any:
         """GET the JSON at a path, or return None if it is missing or the token may not read it."""
-        try:
+        with IgnoreRefusal():
             return await self.call("GET", path, **query)
-        except ForgeError as error:
-            if not error.is_refusal:
-                raise
-            return None
+        return None
 
     async def read_pages(
         self, path: str, key: str = "", *, may_be_bare: bool = False, **query: object

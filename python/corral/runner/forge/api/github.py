@@ -20,6 +20,7 @@ from corral.runner.forge.api.client import (
     PAGES_MAX,
     RATE_LIMIT_DEFAULT_S,
     ForgeError,
+    IgnoreRefusal,
     build_limit_error,
 )
 from corral.runner.forge.api.github_check_reader import CheckReader
@@ -104,13 +105,10 @@ class GitHub(Forge):
         return parse_login(user) if user else ""
 
     async def _request_may_write(self, login: str) -> bool | None:
-        try:
+        with IgnoreRefusal():
             access = await self.client.find(f"/collaborators/{quote(login, safe='')}/permission")
-        except ForgeError as error:
-            if not error.is_refusal:
-                raise
-            return None
-        return access is not None and access["permission"] in ("admin", "write")
+            return access is not None and access["permission"] in ("admin", "write")
+        return None
 
     async def list_pulls(self, branch: str) -> list[Pull]:
         owner = self.route["repository"].partition("/")[0]
@@ -283,12 +281,9 @@ class GitHub(Forge):
         )
         variables = {"owner": owner, "name": name, "number": number, **cursors}
         url = f"{self._root.removesuffix('/v3')}/graphql"
-        try:
+        response = {}
+        with IgnoreRefusal():
             response = await self.client.call("POST", url, {"query": query, "variables": variables})
-        except ForgeError as error:
-            if not error.is_refusal:
-                raise
-            return {}
         self._check_graphql_errors(response.get("errors") or [])
         repository = (response.get("data") or {}).get("repository") or {}
         return repository.get(kind) or {}

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from corral.runner.forge.api import github_checks, github_rules
 from corral.runner.forge.api.base import Forge, list_missing_checks
-from corral.runner.forge.api.client import ForgeError
+from corral.runner.forge.api.client import ForgeError, IgnoreRefusal
 from corral.runner.forge.api.github_formats import parse_status
 from corral.runner.forge.api.github_rules import Requirement
 from corral.runner.forge.facts import Check, CheckState, Pull
@@ -137,12 +137,9 @@ class CheckReader:
         """
         if base not in self._requirements:
             branch = await self._forge.read_branch_settings(base)
-            try:
+            rules = []
+            with IgnoreRefusal():
                 rules = await self._client.read_pages(f"/rules/branches/{quote(base, safe='')}")
-            except ForgeError as error:
-                if not error.is_refusal:
-                    raise
-                rules = []
             self._requirements[base] = github_rules.parse_requirements(branch, rules)
         return self._requirements[base]
 

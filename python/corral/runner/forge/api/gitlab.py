@@ -19,7 +19,7 @@ from corral.runner.forge.api.base import (
     keep_latest,
     sort_comments,
 )
-from corral.runner.forge.api.client import ForgeError
+from corral.runner.forge.api.client import ForgeError, IgnoreRefusal
 from corral.runner.forge.api.issue_links import parse_gitlab_closing
 from corral.runner.forge.facts import (
     Check,
@@ -82,19 +82,15 @@ class GitLab(Forge):
         return str(user["username"]) if user else ""
 
     async def _request_may_write(self, login: str) -> bool | None:
-        try:
-            members = await self.client.read_pages("/members/all", query=login)
-        except ForgeError as error:
-            if not error.is_refusal:
-                raise
-            return None
-        return any(
-            member["username"].lower() == login.lower()
-            and member["access_level"] >= DEVELOPER_LEVEL
-            and member["state"] == "active"
-            and member.get("membership_state", "active") == "active"
-            for member in members
-        )
+        with IgnoreRefusal():
+            return any(
+                member["username"].lower() == login.lower()
+                and member["access_level"] >= DEVELOPER_LEVEL
+                and member["state"] == "active"
+                and member.get("membership_state", "active") == "active"
+                for member in await self.client.read_pages("/members/all", query=login)
+            )
+        return None
 
     async def list_pulls(self, branch: str) -> list[Pull]:
         items = await self.client.read_pages(self.pulls_path, state="all", source_branch=branch)
@@ -187,12 +183,9 @@ class GitLab(Forge):
         """Return a pipeline's statuses with the failed jobs' reasons, which statuses lack."""
         if all(status["status"] != "failed" or status["allow_failure"] for status in statuses):
             return statuses
-        try:
+        failed = []
+        with IgnoreRefusal():
             failed = await self.client.read_pages(f"{path}/jobs", scope="failed")
-        except ForgeError as error:
-            if not error.is_refusal:
-                raise
-            return statuses
         jobs = {job["id"]: job for job in failed}
         return [status | jobs.get(status["id"], {}) for status in statuses]
 
@@ -278,15 +271,12 @@ class GitLab(Forge):
         if isinstance(subject, Pull):
             return History()
         history = await self._query_history(subject.number)
-        try:
+        with IgnoreRefusal():
             discussions = await self.client.read_pages(f"/issues/{subject.number}/discussions")
-        except ForgeError as error:
-            if not error.is_refusal:
-                raise
-            return History(history.edits)
-        texts = ["title"] if history.created else ["title", "description"]
-        noted = [gitlab_notes.find_last_edit(discussions, text) for text in texts]
-        return history._replace(edits=[*history.edits, *filter(None, noted)])
+            texts = ["title"] if history.created else ["title", "description"]
+            noted = [gitlab_notes.find_last_edit(discussions, text) for text in texts]
+            return history._replace(edits=[*history.edits, *filter(None, noted)])
+        return History(history.edits)
 
     async def _query_history(self, number: int) -> History:
         """Return the last edit of an issue's description, or nothing if GraphQL refuses."""
@@ -306,12 +296,9 @@ class GitLab(Forge):
         return History()
 
     async def list_closing_pulls(self, number: int) -> list[PullLink]:
-        try:
+        with IgnoreRefusal():
             return parse_gitlab_closing(await self.client.read_pages(f"/issues/{number}/closed_by"))
-        except ForgeError as error:
-            if not error.is_refusal:
-                raise
-            return []
+        return []
 
     async def list_updated(self, since: str) -> list[Subject]:
         issues = await self.client.read_pages("/issues", updated_after=since)

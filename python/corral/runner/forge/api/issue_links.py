@@ -16,7 +16,7 @@ from urllib.parse import quote, unquote
 
 from corral.core.wire.issues import PullLink
 from corral.runner.forge.api.base import Forge
-from corral.runner.forge.api.client import PAGES_MAX, ForgeError
+from corral.runner.forge.api.client import PAGES_MAX, ForgeError, IgnoreRefusal
 from corral.runner.forge.facts import Issue
 
 GITHUB_CLOSING_FIELDS: Final = (
@@ -61,13 +61,9 @@ async def list_blockers(forge: Forge, issue: IssueName) -> list[IssueName]:
         safe = "" if kind == "gitlab" else "/"
         root = root.removesuffix(quote(forge.route["repository"], safe))
         root += quote(issue.repository, safe)
-    try:
-        found = await _LISTERS[kind](forge, f"{root}/issues/{issue.number}")
-    except ForgeError as error:
-        if not error.is_refusal:
-            raise
-        return []
-    return list(dict.fromkeys(found))
+    with IgnoreRefusal():
+        return list(dict.fromkeys(await _LISTERS[kind](forge, f"{root}/issues/{issue.number}")))
+    return []
 
 
 async def _list_on_github(forge: Forge, url: str) -> list[IssueName]:
