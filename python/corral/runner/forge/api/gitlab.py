@@ -20,7 +20,7 @@ from corral.runner.forge.api.base import (
     sort_comments,
 )
 from corral.runner.forge.api.client import ForgeError, IgnoreRefusal
-from corral.runner.forge.api.issue_links import parse_gitlab_closing
+from corral.runner.forge.api.issue_links import parse_gitlab_closing, query_gitlab
 from corral.runner.forge.facts import (
     Check,
     Comment,
@@ -280,14 +280,7 @@ class GitLab(Forge):
 
     async def _query_history(self, number: int) -> History:
         """Return the last edit of an issue's description, or nothing if GraphQL refuses."""
-        variables = {"path": self.route["repository"], "iid": str(number)}
-        query = {"query": _HISTORY_QUERY, "variables": variables}
-        try:
-            response = await self.client.call("POST", f"{self.route['url']}/api/graphql", query)
-        except ForgeError as error:
-            if error.is_temporary:
-                raise
-            return History()
+        response = await query_gitlab(self, _HISTORY_QUERY, number)
         project = (response.get("data") or {}).get("project") or {}
         for item in filter(None, (project.get("workItems") or {}).get("nodes") or ()):
             for widget in item["widgets"] or ():

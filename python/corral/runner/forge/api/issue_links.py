@@ -111,16 +111,21 @@ def _name_issue(forge: Forge, number: int, repository: str) -> IssueName:
     return IssueName(int(number), "" if is_own else repository)
 
 
-async def _count_on_gitlab(forge: Forge, number: int) -> int:
-    """Return the number of open blockers, or 0 if the edition has no such field."""
+async def query_gitlab(forge: Forge, query: str, number: int) -> Any:
+    """Return GraphQL's response about an issue or merge request, or {} after a lasting error."""
     variables = {"path": forge.route["repository"], "iid": str(number)}
-    query = {"query": _GITLAB_COUNT_QUERY, "variables": variables}
+    url = f"{forge.route['url']}/api/graphql"
     try:
-        response = await forge.client.call("POST", f"{forge.route['url']}/api/graphql", query)
+        return await forge.client.call("POST", url, {"query": query, "variables": variables})
     except ForgeError as error:
         if error.is_temporary:
             raise
-        return 0
+        return {}
+
+
+async def _count_on_gitlab(forge: Forge, number: int) -> int:
+    """Return the number of open blockers, or 0 if the edition has no such field."""
+    response = await query_gitlab(forge, _GITLAB_COUNT_QUERY, number)
     project = (response.get("data") or {}).get("project") or {}
     return int((project.get("issue") or {}).get("blockedByCount") or 0)
 
