@@ -247,7 +247,7 @@ class _Poll(BasePoll):
         async with asyncio.timeout(PROBE_TIMEOUT_S):
             repository = await self._forge.client.call("GET", "")
         if not isinstance(repository, dict) or "default_branch" not in repository:
-            raise ValueError("no repository")  # `open_forge` words this
+            raise ValueError("no repository")  # `run` words this
 
     async def _list_changed(self) -> list[PollTarget]:
         """Return the pull requests that have changed or ended, by the forge's list of open ones."""

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from corral.runner.protocol.messages import RunIdentity, RunOutcome, RunPhase, RunResult
-from corral.runner.replies.outcome import Cause
+from corral.runner.replies.outcome import Cause, notice
 from corral.runner.tasks import report_errors
 
 
@@ -54,9 +54,10 @@ class BaseRun:
 
 
 class TaskRun(BaseRun):
-    """A run that is one task in the runner. `_conclude` must finish it, even if it never went."""
+    """A run that is one task in the runner. Without a result, it ends as killed."""
 
     _task: asyncio.Task[None] | None = None
+    _reply_text = ""  # which `_run` sets
 
     def go(self) -> None:
         self.phase = RunPhase.RUNNING
@@ -76,5 +77,12 @@ class TaskRun(BaseRun):
     async def _run(self) -> None:
         raise NotImplementedError
 
+    def _build_result(self) -> RunResult | None:
+        if reply := self._reply_text.encode(errors="replace"):
+            return RunResult(RunOutcome.COMPLETED, reply, "", went=True)
+        return None
+
     def _conclude(self) -> None:
-        raise NotImplementedError
+        """Finish the run, even if it never went."""
+        killed = notice(RunOutcome.KILLED, self._note, went=self._task is not None)
+        self._finish(self._build_result() or killed)

@@ -29,7 +29,7 @@ from corral.runner.projects.repositories.working_tree import (
 )
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
 from corral.runner.replies.choices import make_visible
-from corral.runner.replies.outcome import notice, with_attachments
+from corral.runner.replies.outcome import with_attachments
 from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.base_run import TaskRun
 
@@ -66,13 +66,12 @@ class DiffRun(TaskRun):
             )
         self._reply = Transcript(plan.output, self._secrets)
 
-    def _conclude(self) -> None:
+    def _build_result(self) -> RunResult | None:
         if self.ending:
-            self._finish(notice(RunOutcome.KILLED, self._note, went=self._task is not None))
-            return
+            return None
         text, files = self._reply.build_reply()
         result = RunResult(RunOutcome.COMPLETED, text, "", went=True)
-        self._finish(with_attachments(self._source.plan.output, result, files))
+        return with_attachments(self._source.plan.output, result, files)
 
     async def _run(self) -> None:
         request = self._request

@@ -26,7 +26,7 @@ from corral.runner.projects.projects import Location
 from corral.runner.projects.repositories.other_work import format_names
 from corral.runner.projects.repositories.working_tree import Change, WorkingTree
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
-from corral.runner.replies.outcome import notice, with_attachments
+from corral.runner.replies.outcome import with_attachments
 from corral.runner.runs.diff_run import TIMEOUT_S, DiffRun
 
 REPORT_MAX_BYTES: Final = 2048
@@ -55,15 +55,14 @@ class DropRun(DiffRun):
         text_max_bytes -= min(REPORT_MAX_BYTES, text_max_bytes // 2)
         self._reply = Transcript(replace(output, reply_max_bytes=text_max_bytes), self._secrets)
 
-    def _conclude(self) -> None:
+    def _build_result(self) -> RunResult | None:
         if self.ending or self._report is None:
-            self._finish(notice(RunOutcome.KILLED, self._note, went=self._task is not None))
-            return
+            return None
         text, files = self._reply.build_reply() if self._reply.text else (b"", [])
         digests = tuple(hashlib.sha256(file.body).hexdigest() for file in files)
         report = replace(self._report, files=digests).encode().encode()
         result = RunResult(RunOutcome.COMPLETED, report + b"\n" + text, "", went=True)
-        self._finish(with_attachments(self._source.plan.output, result, files))
+        return with_attachments(self._source.plan.output, result, files)
 
     async def _run(self) -> None:
         roster = self._source.roster

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from corral.core.errors import UsageError
 from corral.runner.handoff.commands import ChatCommand
 from corral.runner.handoff.desk import Desk
-from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
+from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.choices import escape
-from corral.runner.replies.outcome import AgentError, notice
+from corral.runner.replies.outcome import AgentError
 from corral.runner.runs.base_run import TaskRun
 
 TIMEOUT_S = 180.0
@@ -21,25 +21,21 @@ class HandoffRun(TaskRun):
         super().__init__(on_over)
         self._desk = desk
         self._request = request
-        self._reply = ""
         desk.switching.add(request.session)
 
     async def _run(self) -> None:
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                self._reply = await ChatCommand(self._desk, self._request).run()
+                self._reply_text = await ChatCommand(self._desk, self._request).run()
         except UsageError as error:
-            self._reply = f"Nothing was changed: {escape(error.message)}."
+            self._reply_text = f"Nothing was changed: {escape(error.message)}."
         except AgentError as error:
-            self._reply = f"Nothing was changed, because the agent failed: {error.detail}"
+            self._reply_text = f"Nothing was changed, because the agent failed: {error.detail}"
         except ConnectionError, TimeoutError:
-            self._reply = "Nothing was changed, because the agent exited or did not respond."
+            self._reply_text = "Nothing was changed, because the agent exited or did not respond."
         except OSError as error:
-            self._reply = f"This did not finish ({error.strerror}). Send the command again."
+            self._reply_text = f"This did not finish ({error.strerror}). Send the command again."
 
     def _conclude(self) -> None:
         self._desk.switching.discard(self._request.session)
-        if reply := self._reply.encode(errors="replace"):
-            self._finish(RunResult(RunOutcome.COMPLETED, reply, "", went=True))
-        else:
-            self._finish(notice(RunOutcome.KILLED, self._note, went=self._task is not None))
+        super()._conclude()

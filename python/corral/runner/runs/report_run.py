@@ -2,8 +2,6 @@
 
 from collections.abc import Awaitable, Callable
 
-from corral.runner.protocol.messages import RunOutcome, RunResult
-from corral.runner.replies.outcome import notice
 from corral.runner.runs.base_run import TaskRun
 
 
@@ -19,13 +17,6 @@ class ReportRun(TaskRun):
         super().__init__(on_over)
         self._ask = ask
         self._encode = encode
-        self._report = ""
 
     async def _run(self) -> None:
-        self._report = self._encode(await self._ask())
-
-    def _conclude(self) -> None:
-        if self._report:
-            self._finish(RunResult(RunOutcome.COMPLETED, self._report.encode(), "", went=True))
-        else:
-            self._finish(notice(RunOutcome.KILLED, self._note, went=self._task is not None))
+        self._reply_text = self._encode(await self._ask())

@@ -11,8 +11,7 @@ from corral.runner.acp.conversation import Conversation
 from corral.runner.acp.machine import events, stops
 from corral.runner.acp.machine.items import Item
 from corral.runner.acp.source import AcpSource
-from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
-from corral.runner.replies.outcome import notice
+from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.runs.base_run import TaskRun
 
 STOPPED = register("work.query.stopped", "background work is ended; no result is held")
@@ -28,7 +27,6 @@ class WorkRun(TaskRun):
         self._source = source
         self._request = request
         self._query = query
-        self._report: list[Entry] | None = None
 
     async def _run(self) -> None:
         if self._source.follower and self._request.origin.task:  # it is stopped, or gets no retry
@@ -43,16 +41,10 @@ class WorkRun(TaskRun):
         ]
         # A cancelled run must not leave a stop half done.
         entries = await asyncio.shield(asyncio.gather(*reports))
-        self._report = [entry for report in entries for entry in report]
-        if self._report and self._query.action is not Action.LIST:
+        items = [entry for report in entries for entry in report]
+        self._reply_text = work.encode_report(items)
+        if items and self._query.action is not Action.LIST:
             crashpoint(STOPPED)
-
-    def _conclude(self) -> None:
-        if self._report is None:
-            self._finish(notice(RunOutcome.KILLED, self._note, went=self._task is not None))
-        else:
-            reply = work.encode_report(self._report).encode()
-            self._finish(RunResult(RunOutcome.COMPLETED, reply, "", went=True))
 
     async def _handle(self, conversation: Conversation, index: int) -> list[Entry]:
         state = conversation.driver.scan()
