@@ -16,6 +16,7 @@ from urllib.parse import urljoin, urlsplit
 import aiohttp
 from aiohttp import web
 
+from corral.core import codec
 from corral.runner.forge import routes
 from corral.runner.forge.pushing.git_server import Call, GitServer, RefusedError, read_whole
 from corral.runner.forge.records.journal import Entry, Step, record_result
@@ -76,7 +77,7 @@ class LfsProxy:
 
     def _parse_batch(self, body: bytes) -> dict[str, int]:
         """Return the size of each object that the agent wants. Nothing else goes to the server."""
-        match _parse_json(body):
+        match codec.parse(body):
             case {"operation": "download", "objects": list(objects)}:
                 return dict(map(_parse_wanted, objects))
             case {"operation": "upload"}:
@@ -97,7 +98,7 @@ class LfsProxy:
             expected=(MEDIA_TYPE, "application/json"),
         )
         async with self._server.call(call) as response:
-            answer = _parse_json(await read_whole(response.content, BATCH_MAX_BYTES))
+            answer = codec.parse(await read_whole(response.content, BATCH_MAX_BYTES))
         if not (isinstance(answer, dict) and isinstance(answer.get("objects"), list)):
             raise aiohttp.ClientError
         links = {}
@@ -161,13 +162,6 @@ class LfsProxy:
 def format_error(status: HTTPStatus, message: str) -> web.Response:
     """Return an error in the form that git-lfs shows."""
     return web.json_response({"message": f"Corral: {message}"}, status=status)
-
-
-def _parse_json(body: bytes) -> object:
-    try:
-        return json.loads(body)
-    except ValueError, RecursionError:
-        return None
 
 
 def _parse_wanted(entry: object) -> tuple[str, int]:

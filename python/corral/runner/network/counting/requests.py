@@ -1,11 +1,11 @@
 """What a request to a model's API says about its cost, before there is a response."""
 
-import json
 import math
 import re
 from dataclasses import dataclass
 from typing import Final
 
+from corral.core.shapes import parse_object
 from corral.runner.network.counting.usage import BYTES_PER_TOKEN, MODEL_MAX_CHARS, Usage
 
 LARGE_BODY_BYTES: Final = 512 * 1024  # only a larger one is searched for media, which takes time
@@ -116,8 +116,4 @@ class ModelRequest:
         return False
 
     def _parse_body(self) -> dict[str, object]:
-        try:
-            fields = json.loads(self.body or b"")
-        except ValueError, RecursionError:
-            return {}
-        return fields if isinstance(fields, dict) else {}
+        return parse_object(self.body or b"")

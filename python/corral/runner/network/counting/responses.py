@@ -9,6 +9,7 @@ import math
 import re
 from typing import Final
 
+from corral.core import codec
 from corral.runner.network.counting.reports import Fields, Report, is_error
 from corral.runner.network.counting.usage import BYTES_PER_TOKEN, MODEL_MAX_CHARS
 
@@ -137,10 +138,7 @@ class ResponseReader:
 
 def _parse_events(value: bytes) -> list[Fields]:
     """Gemini streams a JSON list unless it is asked for events."""
-    try:
-        parsed = json.loads(value.removeprefix(b"data:"))
-    except ValueError, RecursionError:
-        return []
+    parsed = codec.parse(value.removeprefix(b"data:"))
     events = parsed if isinstance(parsed, list) else [parsed]
     return [event for event in events if isinstance(event, dict)]
 
