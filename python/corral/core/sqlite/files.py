@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from corral.core.errors import ForeignDatabaseError, StorageError
+from corral.core.files import sync_path
 from corral.core.ids import digest
 from corral.core.sqlfiles import load_sql, statements
 
@@ -199,9 +200,9 @@ def copy_database(path: Path, dest: Path) -> None:
         try:
             _create_private(partial)
             _copy_into(path, partial)
-            _sync_file(partial)
+            sync_path(partial)
             partial.replace(dest)
-            _sync_file(dest.parent)
+            sync_path(dest.parent)
         finally:
             _remove_database(partial)
     except (OSError, sqlite3.Error) as error:
@@ -255,7 +256,7 @@ def _prepare_file(path: Path, *, create: bool) -> None:
         return
     with contextlib.suppress(FileExistsError):
         _create_private(path)
-        _sync_file(path.parent)
+        sync_path(path.parent)
 
 
 def _journal_files(path: Path) -> Iterator[Path]:
@@ -276,14 +277,6 @@ def _make_private(path: Path) -> None:
 def _create_private(path: Path) -> None:
     # SQLite gives the files that it puts beside a database (-wal, -shm, -journal) the same mode.
     os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, 0o600))
-
-
-def _sync_file(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @functools.cache

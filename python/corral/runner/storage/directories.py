@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core import codec
+from corral.core.files import sync_path
 from corral.core.shapes import as_object
 from corral.core.text import sanitise_file_name
 from corral.core.wire.attachments import COUNT_MAX, Attachment, AttachmentError
@@ -125,7 +126,7 @@ class Channel(RecordSet):
         """Durably forget the session, and then its records."""
         self.remove_records(*records.OF_SESSION)
         with contextlib.suppress(FileNotFoundError):
-            _flush(self._session_file.parent)
+            sync_path(self._session_file.parent)
 
     def remove_records(self, *names: str) -> None:
         for name in names:
@@ -139,7 +140,7 @@ class Channel(RecordSet):
         """Write and flush an upload that the caller moves into place at once."""
         draft = self.locate_record(UPLOAD_DRAFT)
         draft.write_bytes(data)
-        _flush(draft)
+        sync_path(draft)
         return draft
 
 
@@ -259,15 +260,7 @@ def _replace(path: Path, data: bytes, *, flush: bool, draft: str = DRAFT) -> Non
     temporary = path.with_suffix(f".{draft}")
     temporary.write_bytes(data)
     if flush:
-        _flush(temporary)
+        sync_path(temporary)
     temporary.replace(path)
     if flush:
-        _flush(path.parent)
-
-
-def _flush(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+        sync_path(path.parent)
