@@ -1,10 +1,10 @@
 """Format the output of `cowboy explain` as text or JSON."""
 
+from dataclasses import asdict
 from typing import Any
 
 from corral.cowboy.cli import tables
 from corral.cowboy.explain.collect import Case
-from corral.cowboy.explain.facts import Queued
 from corral.cowboy.explain.rules import times
 
 
@@ -28,7 +28,7 @@ def fields(case: Case, *, content: bool) -> dict[str, Any]:
         "redis": {
             "in_stream": seen.present,
             "pending": _pending_fields(case),
-            "outbox": [_queued_fields(queued) for queued in seen.answers],
+            "outbox": [asdict(queued) for queued in seen.answers],
             "outbox_searched_all": seen.searched_all,
             "dead": list(seen.dead),
             "refused": list(seen.refused),
@@ -44,21 +44,7 @@ def _pending_fields(case: Case) -> dict[str, Any] | None:
     pending = case.evidence.seen.pending
     if pending is None:
         return None
-    return {
-        "consumer": pending.consumer,
-        "idle_ms": pending.idle_ms,
-        "deliveries": pending.deliveries,
-        "reclaim_idle_ms": case.source.reclaim_idle_ms,
-    }
-
-
-def _queued_fields(queued: Queued) -> dict[str, str]:
-    return {
-        "outbox_id": queued.outbox_id,
-        "outcome": queued.outcome,
-        "slot": queued.slot,
-        "delivery": queued.delivery,
-    }
+    return asdict(pending) | {"reclaim_idle_ms": case.source.reclaim_idle_ms}
 
 
 def text(case: Case, *, content: bool) -> str:

@@ -13,7 +13,7 @@ from corral.cowboy.domain import classify_id, parse_turn_id, unpack_id
 from corral.cowboy.explain import collect_redis, retries
 from corral.cowboy.explain.facts import CHECK_RETRY, Evidence, Known, Seen
 from corral.cowboy.explain.rules import Explanation, explain
-from corral.cowboy.settings import CowboySettings, RedisEndpoint
+from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams.admin import open_wire
 from corral.cowboy.streams.admin_access import operator_endpoint
 from corral.cowboy.streams.connection import RedisFault
@@ -63,11 +63,10 @@ def cases_of(settings: CowboySettings, agent: str, name: str, source: str | None
     wanted = _select_sources(agent, name, source, list(sources))
     response = _query_daemon(settings, agent, name, source)
     cases = []
-    endpoint, refused = _endpoint(settings)
     for source_name in wanted:
         entry, known = _ledger_facts(name, source_name, response)
         outbox_id = (known.turn or {}).get("outbox_id")
-        evidence = _collect_evidence(endpoint, refused, sources[source_name], entry, outbox_id)
+        evidence = _collect_evidence(settings, sources[source_name], entry, outbox_id)
         cases.append(Case(sources[source_name], entry, known, evidence))
     known_cases = [case for case in cases if case.found]
     if not known_cases and classify_id(name) == "entry":
@@ -131,11 +130,9 @@ def _query_daemon(
     try:
         matches = ask(socket, {"op": "find", "id": name, "source": source}, ASK_TIMEOUT_S)
         status = ask(socket, {"op": "status"}, ASK_TIMEOUT_S)
-    except RemoteError as error:
-        if error.code == UsageError.code:
-            raise
-        return _DaemonResponse(error.message, {}, {})
     except CorralError as error:
+        if isinstance(error, RemoteError) and error.code == UsageError.code:
+            raise
         return _DaemonResponse(error.message, {}, {})
     return _DaemonResponse(
         why_not="",
@@ -181,23 +178,13 @@ def _turns_of_message(
     return turns
 
 
-def _endpoint(settings: CowboySettings) -> tuple[RedisEndpoint | None, str]:
-    """Return the operator's endpoint and an empty text, or None and the error."""
-    try:
-        return operator_endpoint(settings), ""
-    except CorralError as error:
-        return None, error.message
-
-
 def _collect_evidence(
-    endpoint: RedisEndpoint | None,
-    refused: str,
-    source: SourceConfig,
-    entry: str,
-    outbox_id: str | None,
+    settings: CowboySettings, source: SourceConfig, entry: str, outbox_id: str | None
 ) -> Evidence:
-    if endpoint is None:
-        return Evidence(Seen(refused=(refused,)))
+    try:
+        endpoint = operator_endpoint(settings)
+    except CorralError as error:
+        return Evidence(Seen(refused=(error.message,)))
 
     async def look() -> Evidence:
         async with open_wire(endpoint) as wire:

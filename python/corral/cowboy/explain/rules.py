@@ -5,8 +5,8 @@ is not, and the next step. A queued reply never counts as delivered, and the eff
 interrupted run always count as unknown.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from corral.cowboy.domain import NOT_RUN_OUTCOMES, has_earlier_run, pack_id
@@ -39,7 +39,7 @@ class Explanation:
     certain: str
     uncertain: str
     todo: str
-    check: Sequence[str] = field(default=())
+    check: Sequence[str] = ()
 
     @property
     def sentence(self) -> str:
@@ -77,15 +77,21 @@ def _advise(known: Known, *, if_healthy: str) -> str:
 
 
 def _explain_turn(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
-    state = str(turn["state"])
-    open_state = _OPEN.get(state)
-    if open_state is not None:
-        return open_state(turn, seen, known)
+    match turn["state"]:
+        case "received":
+            return _explain_received(turn, known)
+        case "dispatched":
+            return _explain_dispatched(turn, known)
+        case "interrupted":
+            return _INTERRUPTED
+        case "replying":
+            return _explain_replying(turn, seen, known)
+        case "held":
+            return _explain_held(turn)
     return _explain_ended(turn, seen)
 
 
-def _explain_received(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
-    del seen
+def _explain_received(turn: Mapping[str, Any], known: Known) -> Explanation:
     where = "parked, its content still in Redis" if turn.get("parked") else "waiting in its channel"
     return Explanation(
         verdict="waiting",
@@ -97,8 +103,7 @@ def _explain_received(turn: Mapping[str, Any], seen: Seen, known: Known) -> Expl
     )
 
 
-def _explain_dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
-    del seen
+def _explain_dispatched(turn: Mapping[str, Any], known: Known) -> Explanation:
     if turn["started_at_ms"] is None:
         again = " again; an earlier attempt may have run" if turn["starts"] else ""
         return Explanation(
@@ -120,15 +125,13 @@ def _explain_dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Ex
     )
 
 
-def _explain_interrupted(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
-    del turn, seen, known
-    return Explanation(
-        verdict="interrupted",
-        certain="its run ended without a result",
-        uncertain="the side effects of that run",
-        todo="wait a moment: the source's on_interrupt policy applies next",
-        check=SIDE_EFFECTS,
-    )
+_INTERRUPTED: Final = Explanation(
+    verdict="interrupted",
+    certain="its run ended without a result",
+    uncertain="the side effects of that run",
+    todo="wait a moment: the source's on_interrupt policy applies next",
+    check=SIDE_EFFECTS,
+)
 
 
 def _explain_replying(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
@@ -148,8 +151,7 @@ def _explain_replying(turn: Mapping[str, Any], seen: Seen, known: Known) -> Expl
     )
 
 
-def _explain_held(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
-    del seen, known
+def _explain_held(turn: Mapping[str, Any]) -> Explanation:
     if turn.get("released"):
         return Explanation(
             verdict="released",
@@ -168,14 +170,6 @@ def _explain_held(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanat
         check=SIDE_EFFECTS,
     )
 
-
-_OPEN: Final[Mapping[str, Callable[[Mapping[str, Any], Seen, Known], Explanation]]] = {
-    "received": _explain_received,
-    "dispatched": _explain_dispatched,
-    "interrupted": _explain_interrupted,
-    "replying": _explain_replying,
-    "held": _explain_held,
-}
 
 # Outcomes of terminal turns: those with a reply, and those with possible side effects.
 _ANSWERED: Final = ("completed", "input_required", "failed")
