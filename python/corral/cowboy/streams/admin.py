@@ -50,7 +50,7 @@ class Message:
                     f"{name} has {size} bytes, more than {source.metadata_max_bytes}",
                     hint=f"metadata_max_bytes of {source.source} in sources.json",
                 )
-            if "\0" in value or not value.isprintable() or not _is_unicode(value):
+            if not value.isprintable():  # neither NUL nor a lone surrogate is
                 raise UsageError(f"{name} is not plain text")
 
     def metadata(self) -> list[tuple[str, str]]:
@@ -62,14 +62,6 @@ class Message:
             ("thread", self.thread),
         )
         return [(name, value) for name, value in fields if value is not None]
-
-
-def _is_unicode(text: str) -> bool:
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
 
 
 @contextlib.asynccontextmanager
