@@ -15,7 +15,7 @@ from corral.core.diagnosis.findings import Finding, fault, ok, unknown
 from corral.core.errors import CorralError
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.settings import CowboySettings, RedisEndpoint, agent_username
-from corral.cowboy.streams.admin import is_absence, open_wire
+from corral.cowboy.streams.admin import is_failure, open_wire
 from corral.cowboy.streams.admin_access import OPERATOR, operator_endpoint
 from corral.cowboy.streams.connection import RedisFault
 
@@ -144,6 +144,6 @@ async def _run_probe(endpoint: RedisEndpoint, probe: Probe) -> list[str]:
         shown = " ".join(words)
         if words in probe.denied and not _is_denial(reply):
             faults.append(f"{shown} is not denied")
-        elif words in probe.allowed and isinstance(reply, RedisFault) and not is_absence(reply):
+        elif words in probe.allowed and is_failure(reply):
             faults.append(f"{shown} is refused: {reply.message}")
     return faults

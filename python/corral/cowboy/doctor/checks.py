@@ -286,7 +286,7 @@ def check_clock(facts: Examined) -> Iterator[Finding]:
     if step_s is None and not newest:
         yield unknown("clock", "no timestamps from the daemon or Redis to compare", _START_DAEMON)
         return
-    ahead_ms = max((_entry_time_ms(entry) - facts.now_ms for entry in newest), default=0)
+    ahead_ms = max((parse_entry_time_ms(entry) - facts.now_ms for entry in newest), default=0)
     if ahead_ms > CLOCK_AHEAD_MAX_MS:
         yield fault(
             "clock",
@@ -307,7 +307,7 @@ def check_clock(facts: Examined) -> Iterator[Finding]:
         yield ok("clock", "no clock jump, and no id is in the future")
 
 
-def _entry_time_ms(entry: str) -> int:
+def parse_entry_time_ms(entry: str) -> int:
     return int.from_bytes(pack_id(entry.encode())[:8], "big")
 
 

@@ -15,12 +15,19 @@ from corral.core.errors import CorralError
 from corral.core.sqlite import migrations
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.doctor import collect_host, collect_tamq, commands, storage
-from corral.cowboy.doctor.checks import ANOMALIES_WINDOW_MS, CLAIMED_STATES
+from corral.cowboy.doctor.checks import ANOMALIES_WINDOW_MS, CLAIMED_STATES, parse_entry_time_ms
 from corral.cowboy.doctor.facts import Consumer, DaemonFacts, Examined, RedisFacts, StreamFacts
 from corral.cowboy.domain import pack_id
 from corral.cowboy.engine.store import APPLICATION_ID
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
-from corral.cowboy.streams.admin import groups_of, is_absence, open_wire, pairs_of
+from corral.cowboy.streams.admin import (
+    decode_text,
+    groups_of,
+    is_failure,
+    list_refusals,
+    open_wire,
+    pairs_of,
+)
 from corral.cowboy.streams.admin_access import (
     configured_namespace,
     info_endpoint,
@@ -156,22 +163,18 @@ async def _read_sources(
 ) -> SourcesRead:
     async with open_wire(endpoint) as wire:
         hello = pairs_of(await wire.call("HELLO"))
-        server = _decode(hello.get("server")) or "unknown"
+        server = decode_text(hello.get("server")) or "unknown"
         streams = {}
         marks = {}
         for name, source in sources.items():
             streams[name], marks[name] = await _read_stream(wire, source)
-    version = _decode(hello.get("version")) or ""
+    version = decode_text(hello.get("version")) or ""
     return {"server": server, "version": version, "sources": streams}, marks
 
 
 async def _read_info(endpoint: RedisEndpoint) -> dict[str, str]:
     async with open_wire(endpoint) as wire:
-        return storage.parse_info(_decode(await wire.call("INFO")) or "")
-
-
-def _decode(value: object) -> str | None:
-    return value.decode(errors="replace") if isinstance(value, bytes) else None
+        return storage.parse_info(decode_text(await wire.call("INFO")) or "")
 
 
 async def _read_stream(wire: Wire, source: SourceConfig) -> tuple[StreamFacts, Mark]:
@@ -186,25 +189,25 @@ async def _read_stream(wire: Wire, source: SourceConfig) -> tuple[StreamFacts, M
         ]
     )
     replies = (groups, consumers, pending, ledger, *infos)
-    faults = [reply for reply in replies if isinstance(reply, RedisFault) and not is_absence(reply)]
-    newest = [_decode(pairs_of(info).get("last-generated-id")) for info in infos]
+    newest = [decode_text(pairs_of(info).get("last-generated-id")) for info in infos]
     mark = pairs_of(ledger)
     group = groups_of(groups).get(GROUP)
-    is_unreadable = isinstance(groups, RedisFault) and not is_absence(groups)
     facts = StreamFacts(
-        has_group=None if is_unreadable else bool(group),
+        has_group=None if is_failure(groups) else bool(group),
         has_stream=isinstance(groups, list),
         consumers=_parse_consumers(consumers),
         newest_id=max((entry_id for entry_id in newest if entry_id), key=_sort_key, default=None),
-        ledger_uuid=_decode(mark.get("uuid")),
+        ledger_uuid=decode_text(mark.get("uuid")),
         ledger_sequence=int(mark["sequence"]) if "sequence" in mark else None,
         # `_with_skipped` fills this in, once the daemon has responded.
         skipped=None,
-        refused=tuple(sorted({fault.message for fault in faults})),
+        refused=tuple(list_refusals(replies)),
     )
-    waiting = [] if isinstance(pending, RedisFault) else [_decode(row[0]) or "" for row in pending]
+    waiting = (
+        [] if isinstance(pending, RedisFault) else [decode_text(row[0]) or "" for row in pending]
+    )
     ids = frozenset(waiting) if len(waiting) < PENDING_MAX else None
-    delivered = _decode(group["last-delivered-id"]) if group else None
+    delivered = decode_text(group["last-delivered-id"]) if group else None
     return facts, (delivered, ids)
 
 
@@ -216,7 +219,7 @@ def _parse_consumers(reply: Any) -> tuple[Consumer, ...] | None:
     if isinstance(reply, RedisFault):
         return None
     rows = [pairs_of(row) for row in reply]
-    return tuple(Consumer(_decode(row["name"]) or "", int(row["pending"])) for row in rows)
+    return tuple(Consumer(decode_text(row["name"]) or "", int(row["pending"])) for row in rows)
 
 
 def _with_skipped(
@@ -248,7 +251,7 @@ def _with_skipped(
             entries = [
                 entry
                 for entry in passed
-                if entry not in pending and _entry_time_ms(entry) >= adopted_ms
+                if entry not in pending and parse_entry_time_ms(entry) >= adopted_ms
             ]
             request = {"op": "unknown", "source": name, "entries": entries}
             answer = ask(settings.control_socket(agent), request, ASK_TIMEOUT_S)
@@ -262,10 +265,6 @@ def _adopted_ms(daemon: DaemonFacts, source: str) -> int:
     """Return when this ledger adopted the stream. Older entries belong to the previous one."""
     rows = (daemon.anomalies or {}).get(source, [])
     return max((int(row["last_ms"]) for row in rows if row["kind"] == "adopted"), default=0)
-
-
-def _entry_time_ms(entry: str) -> int:
-    return int(entry.partition("-")[0])
 
 
 async def _read_passed_entries(

@@ -6,7 +6,7 @@ from typing import Any, Final
 from corral.cowboy.config import GROUP, OUTBOX_GROUP, SourceConfig
 from corral.cowboy.domain import pack_id
 from corral.cowboy.explain.facts import Delivery, Evidence, Fields, Pending, Queued, Seen
-from corral.cowboy.streams.admin import groups_of, is_absence, pairs_of
+from corral.cowboy.streams.admin import decode_text, groups_of, is_failure, list_refusals, pairs_of
 from corral.cowboy.streams.connection import RedisFault, Wire
 
 SEARCH_PAGE: Final = 50  # entries per request: each may hold a whole reply
@@ -33,7 +33,6 @@ async def gather(
         ]
     )
     replies = (entries, info, groups, pending, outbox_groups, outbox)
-    faults = [reply for reply in replies if isinstance(reply, RedisFault) and not is_absence(reply)]
     readers = groups_of(outbox_groups)
     reader = readers.get(OUTBOX_GROUP)
     answers, searched_all = await _read_replies(wire, source, entry, reader)
@@ -44,16 +43,15 @@ async def gather(
     dead_id, dead = await _dead_letter(wire, source, entry)
     fields = _fields(entries)
     group = groups_of(groups).get(GROUP)
-    is_unreadable = isinstance(entries, RedisFault) and not is_absence(entries)
     seen = Seen(
-        present=None if is_unreadable else bool(fields),
-        last_id=_text(pairs_of(info).get("last-generated-id")),
-        last_delivered=_text(group.get("last-delivered-id")) if group else None,
+        present=None if is_failure(entries) else bool(fields),
+        last_id=decode_text(pairs_of(info).get("last-generated-id")),
+        last_delivered=decode_text(group.get("last-delivered-id")) if group else None,
         pending=_parse_pending(pending),
         answers=tuple(answers),
         searched_all=searched_all,
         dead=(dead_id,) if dead_id else (),
-        refused=tuple(sorted({fault.message for fault in faults})),
+        refused=tuple(list_refusals(replies)),
         trimmed_upto=_trimmed_upto(pairs_of(outbox)),
     )
     return Evidence(seen, fields, dead, await _find_resubmission(wire, source, entry))
@@ -62,7 +60,7 @@ async def gather(
 def _trimmed_upto(info: Mapping[str, Any]) -> str | None:
     """Derive `Seen.trimmed_upto` from `XINFO STREAM`, which is empty for a missing stream."""
     whole = info.get("entries-added") == info.get("length")
-    return "0-0" if whole else _text(info["last-generated-id"])
+    return "0-0" if whole else decode_text(info["last-generated-id"])
 
 
 def _fields(reply: Any) -> Fields | None:
@@ -76,10 +74,6 @@ def _fields(reply: Any) -> Fields | None:
 def _pair_up(values: list[bytes]) -> Fields:
     """Redis lists an entry's names and values alternately."""
     return dict(zip(values[::2], values[1::2], strict=True))
-
-
-def _text(value: object) -> str | None:
-    return value.decode() if isinstance(value, bytes) else None
 
 
 def _parse_pending(reply: Any) -> Pending | None:
@@ -99,7 +93,7 @@ async def _read_replies(
     for _ in range(0, SEARCH_MAX, SEARCH_PAGE):
         (page,) = await wire.pipeline([("XRANGE", source.outbox, start, "+", "COUNT", SEARCH_PAGE)])
         if isinstance(page, RedisFault):
-            return answers, is_absence(page)
+            return answers, not is_failure(page)
         for outbox_id, values in page:
             fields = _pair_up(values)
             if fields.get(b"in_reply_to") == entry.encode() and fields.get(b"slot") != b"progress":

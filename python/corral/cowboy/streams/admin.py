@@ -150,11 +150,6 @@ async def _inspect_source(wire: Wire, source: SourceConfig) -> dict[str, Any]:
         ]
     )
     replies = (inbox, inbox_groups, oldest, outbox, outbox_groups, dead)
-    refused = {
-        reply.message
-        for reply in replies
-        if isinstance(reply, RedisFault) and not is_absence(reply)
-    }
     group = groups_of(inbox_groups).get(GROUP, {})
     return {
         "source": source.source,
@@ -175,7 +170,7 @@ async def _inspect_source(wire: Wire, source: SourceConfig) -> dict[str, Any]:
             },
         },
         "dead": _count(dead),
-        "refused": sorted(refused),
+        "refused": list_refusals(replies),
     }
 
 
@@ -198,9 +193,20 @@ async def _lag(wire: Wire, stream: str, length: object, group: Mapping[str, Any]
     return lag
 
 
-def is_absence(fault: RedisFault) -> bool:
-    """Whether the error only means that the stream or group does not exist yet."""
-    return "no such key" in fault.message.lower() or fault.code == "redis_no_group"
+def is_failure(reply: object) -> bool:
+    """Whether a reply is an error, other than that its stream or group does not exist yet."""
+    if not isinstance(reply, RedisFault):
+        return False
+    return "no such key" not in reply.message.lower() and reply.code != "redis_no_group"
+
+
+def list_refusals(replies: Iterable[Any]) -> list[str]:
+    """Return the distinct messages of the replies that are failures."""
+    return sorted({reply.message for reply in replies if is_failure(reply)})
+
+
+def decode_text(reply: object) -> str | None:
+    return reply.decode(errors="replace") if isinstance(reply, bytes) else None
 
 
 def _count(reply: object) -> int | None:
