@@ -49,22 +49,16 @@ def source_option[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
 
 
 def _complete_agent(_: click.Context, __: click.Parameter, start: str) -> list[str]:
-    from corral.core.settings import load
-    from corral.cowboy.settings import CowboySettings
-
     try:
-        names = load(CowboySettings).agents()
+        names = settings_of_host().agents()
     except CorralError:
         return []
     return [name for name in names if name.startswith(start)]
 
 
 def _complete_source(context: click.Context, _: click.Parameter, start: str) -> list[str]:
-    from corral.core.settings import load
-    from corral.cowboy.settings import CowboySettings
-
     try:
-        settings = load(CowboySettings)
+        settings = settings_of_host()
         # While completing an option's value, click has not parsed the arguments yet.
         agent = context.params.get("agent")
         agents = [str(agent)] if agent else settings.agents()
@@ -90,14 +84,19 @@ def _complete_turn(context: click.Context, _: click.Parameter, start: str) -> li
     return [name for name in names if name.startswith(start)]
 
 
-def turn_id_of(agent: str, text: str) -> str:
-    """Return `text` if it is one of this agent's turn ids. Raises `UsageError`."""
+def find_turn_owner(text: str) -> str:
+    """Return the agent that a turn id names. Raises `UsageError`."""
     from corral.cowboy.domain import parse_turn_id
 
     try:
-        owner = parse_turn_id(text)[0]
+        return parse_turn_id(text)[0]
     except ValueError, OverflowError:
         raise UsageError(f"{text!r} is not a turn id", hint="AGENT.SOURCE.N.ENTRY-ID") from None
+
+
+def turn_id_of(agent: str, text: str) -> str:
+    """Return `text` if it is one of this agent's turn ids. Raises `UsageError`."""
+    owner = find_turn_owner(text)
     if owner != agent:
         raise UsageError(f"{text} is a turn of {owner}, not of {agent}")
     return text

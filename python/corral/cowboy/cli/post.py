@@ -11,7 +11,7 @@ import click
 from corral.core.cli import Output, json_option
 from corral.core.errors import UsageError
 from corral.cowboy.cli.common import settings_of_host
-from corral.cowboy.cli.reply import read_body, request_with_retry
+from corral.cowboy.cli.reply import read_body, request_with_retry, wait_option
 
 if TYPE_CHECKING:
     from corral.runner.replies.redaction import Secrets
@@ -35,14 +35,7 @@ POST_MAX_BYTES: Final = 700 * 1024
 )
 @click.option("--turn", metavar="TURN_ID", help="Post to this turn's conversation.")
 @click.option("--key", help="Idempotency key: a conversation gets one post for each key.")
-@click.option(
-    "--wait",
-    "wait_s",
-    type=click.IntRange(0, 3600),
-    default=30,
-    show_default=True,
-    help="Seconds to retry while the daemon is unavailable.",
-)
+@wait_option
 @json_option
 @click.pass_obj
 def post(

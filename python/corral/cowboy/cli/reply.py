@@ -11,10 +11,20 @@ import click
 from corral.core.cli import Output, json_option
 from corral.core.errors import UnavailableError, UsageError
 from corral.core.system.sandbox import SandboxError
-from corral.cowboy.cli.common import COMMAND_TIMEOUT_S, settings_of_host
+from corral.cowboy.cli.common import COMMAND_TIMEOUT_S, find_turn_owner, settings_of_host
 
 PAUSE_S: Final = 0.3
 _TURN: Final = "scout.a2a.1.1732935482123-0"
+
+
+wait_option = click.option(
+    "--wait",
+    "wait_s",
+    type=click.IntRange(0, 3600),
+    default=30,
+    show_default=True,
+    help="Seconds to retry while the daemon is unavailable.",
+)
 
 
 @click.command(
@@ -42,14 +52,7 @@ _TURN: Final = "scout.a2a.1.1732935482123-0"
     show_default=True,
     help="Whether the reply is a result, a question or a failure.",
 )
-@click.option(
-    "--wait",
-    "wait_s",
-    type=click.IntRange(0, 3600),
-    default=30,
-    show_default=True,
-    help="Seconds to retry while the daemon is unavailable.",
-)
+@wait_option
 @json_option
 @click.pass_obj
 def reply(
@@ -58,13 +61,9 @@ def reply(
     import base64
 
     from corral.cowboy.doctor.collect_host import unit_settings
-    from corral.cowboy.domain import parse_turn_id
     from corral.runner.replies.redaction import Secrets
 
-    try:
-        agent = parse_turn_id(turn_id)[0]
-    except ValueError, OverflowError:
-        raise UsageError(f"{turn_id!r} is not a turn id", hint="AGENT.SOURCE.N.ENTRY-ID") from None
+    agent = find_turn_owner(turn_id)
     secrets = Secrets(os.environ)  # only this process has the session's environment
     secrets.reload()
     body = base64.b64encode(secrets.redact(read_body(text, file))).decode()
