@@ -40,18 +40,15 @@ class _Daemon:
         return self.running > 0
 
     def poll(self, lease_s: float) -> None:
+        """Renew the drain lease, and note the number of running turns."""
+        request = {"op": "drain", "lease_s": lease_s, "caller": self.caller}
         try:
-            self.running = self._renew(lease_s)
+            self.running = int(ask(self.socket, request, REQUEST_TIMEOUT_S)["running"])
         except CorralError as error:
             self.error = error
         else:
             self.error = None
             self.reached_at_s = mono_s()
-
-    def _renew(self, lease_s: float) -> int:
-        """Renew the drain lease, and return the number of running turns."""
-        request = {"op": "drain", "lease_s": lease_s, "caller": self.caller}
-        return int(ask(self.socket, request, REQUEST_TIMEOUT_S)["running"])
 
 
 def drain_agents(

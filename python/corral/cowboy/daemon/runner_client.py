@@ -5,7 +5,6 @@ have arrived, so after ``on_connected`` the daemon queries all its open turns.
 """
 
 import asyncio
-import random
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -73,13 +72,7 @@ class RunnerClient:
 
     async def run(self) -> None:
         """Connect, and reconnect with backoff, until cancelled."""
-        backoff = Backoff(
-            initial_s=RETRY_INITIAL_S,
-            max_s=RETRY_MAX_S,
-            factor=2.0,
-            jitter=0.1,
-            rng=random.Random(),
-        )
+        backoff = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
         while True:
             if await self._serve_once():
                 backoff.reset()
