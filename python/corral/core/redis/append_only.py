@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from corral.core.errors import StorageError
-from corral.core.files import describe_loss
+from corral.core.files import describe_loss, sync_path
 
 BASE: Final = "b"
 INCREMENTAL: Final = "i"
@@ -97,10 +97,6 @@ def _find_end(file: BinaryIO, end: int) -> int:
 def _keep_copy(path: Path, copy: Path) -> Path:
     """Copy a file, and flush both the copy and its name. Return the copy's path."""
     shutil.copy(path, copy)
-    for written in (copy, copy.parent):
-        descriptor = os.open(written, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+    sync_path(copy)
+    sync_path(copy.parent)
     return copy
