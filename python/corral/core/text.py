@@ -2,6 +2,7 @@
 
 import re
 import unicodedata
+from collections.abc import Sequence
 from typing import Final
 
 REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
@@ -58,6 +59,12 @@ def printable(value: object) -> str:
 def join_paragraphs(*paragraphs: str | None) -> str:
     """Leave out the empty ones."""
     return "\n\n".join(filter(None, paragraphs))
+
+
+def join_first(shown: Sequence[str], count: int) -> str:
+    """List the first of `count` items, and say how many more there are."""
+    text = ", ".join(shown)
+    return f"{text} and {count - len(shown)} more" if count > len(shown) else text
 
 
 def fit_code_span(text: str) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from corral.core.text import fit_code_span, join_paragraphs, printable
+from corral.core.text import fit_code_span, join_first, join_paragraphs, printable
 from corral.runner.follow.event_rules import (
     TURNS_MAX,
     ConditionKind,
@@ -178,10 +178,7 @@ def _describe_end(snapshot: Snapshot) -> str:
 
 def _list_names(names: Sequence[str]) -> str:
     """Return the first few names of checks as a quoted list, and how many more there are."""
-    listing = ", ".join(map(_quote, names[:NAMES_MAX]))
-    if len(names) > NAMES_MAX:
-        return f"{listing} and {len(names) - NAMES_MAX} more"
-    return listing
+    return join_first([_quote(name) for name in names[:NAMES_MAX]], len(names))
 
 
 def _quote(text: str, max_chars: int = NAME_MAX_CHARS) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from corral.core.text import join_first
 from corral.runner.network.hosts import Host, parse_host
 
 LOG_MAX_BYTES: Final = 128 * 1024  # the older half is then dropped
@@ -61,9 +62,7 @@ def describe_refusals(refused: Sequence[Host], granted: Sequence[Host] = ()) -> 
     """Return the line for a reply. As code, the agent's names become no links."""
     if not refused:
         return ""
-    names = ", ".join(f"`{shorten_host(host)}`" for host in refused[:SHOWN_MAX])
-    if len(refused) > SHOWN_MAX:
-        names += f" and {len(refused) - SHOWN_MAX} more"
+    names = join_first([f"`{shorten_host(host)}`" for host in refused[:SHOWN_MAX]], len(refused))
     if any(host in granted for host in refused):
         return f"(The sandbox refused {names}. Only the operator can allow a private address.)"
     return f"(The sandbox refused {names}.)"

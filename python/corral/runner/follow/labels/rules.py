@@ -16,6 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
+from corral.core.text import join_first
 from corral.core.wire.issues import NUMBERS_MAX, LabelKind
 from corral.runner.follow.poll_messages import PollRequest
 from corral.runner.forge.setup.writer_access import REMEDY
@@ -146,9 +147,7 @@ def _judge_labelling(record: LabelRecord, reading: Reading, project: str) -> Eve
 
 def announce_old(record: LabelRecord, project: str) -> Event:
     """Return the notice that lists the issues that had the label before the first poll."""
-    numbers = ", ".join(map(str, record.old[:_LISTED_MAX]))
-    if len(record.old) > _LISTED_MAX:
-        numbers += f" and {len(record.old) - _LISTED_MAX} more"
+    numbers = join_first([str(number) for number in record.old[:_LISTED_MAX]], len(record.old))
     command = " ".join(["!issue", *map(str, record.old[:NUMBERS_MAX])])
     text = (
         f"These issues had the label `{record.label}` before I watched for it, so I started none "

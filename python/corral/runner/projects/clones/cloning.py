@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from corral.core.crashpoints import crashpoint
+from corral.core.text import join_first
 from corral.runner import crashpoints
 from corral.runner.projects.clones import repository_guides
 from corral.runner.projects.clones.bases import Base, Start
@@ -424,8 +425,7 @@ class _Builder:
             self._for_model.append(f"Copied ignored files: {_format_names(copied, len(copied))}.")
             self._for_model.append("Keep them and their content out of commits and replies.")
         if refused := self._ignored.refused:
-            more = f" and {len(refused) - NAMES_MAX} more" if len(refused) > NAMES_MAX else ""
-            self._tell_both(f"Not copied: {', '.join(refused[:NAMES_MAX])}{more}.")
+            self._tell_both(f"Not copied: {join_first(refused[:NAMES_MAX], len(refused))}.")
 
     async def _describe_absent(self) -> None:
         absent = self._absent

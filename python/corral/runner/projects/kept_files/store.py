@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from corral.core import codec, logs
-from corral.core.text import sanitise_file_name
+from corral.core.text import join_first, sanitise_file_name
 from corral.runner.projects.repositories.git import Git
 from corral.runner.projects.repositories.repository import resolve
 from corral.runner.projects.repositories.unfinished import list_submodule_trees
@@ -209,16 +209,9 @@ def _read_record(path: Path) -> _Record:
 
 
 def _format_names(names: Sequence[str]) -> str:
-    return _join_first([format_name(name) for name in names[:NAMES_MAX]], len(names))
+    return join_first([format_name(name) for name in names[:NAMES_MAX]], len(names))
 
 
 def _format_reasons(reasons: Mapping[str, str]) -> str:
     first = list(reasons)[:NAMES_MAX]
-    return _join_first([f"{format_name(name)} ({reasons[name]})" for name in first], len(reasons))
-
-
-def _join_first(shown: Sequence[str], count: int) -> str:
-    text = ", ".join(shown)
-    if count > len(shown):
-        text += f" and {count - len(shown)} more"
-    return text
+    return join_first([f"{format_name(name)} ({reasons[name]})" for name in first], len(reasons))

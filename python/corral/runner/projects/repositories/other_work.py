@@ -5,6 +5,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+from corral.core.text import join_first
 from corral.runner.projects.repositories.pushed_branches import CLONED_REFS
 from corral.runner.projects.repositories.repository import follow_git_file
 from corral.runner.projects.repositories.working_tree import HISTORY_MAX, WorkingTree
@@ -44,8 +45,7 @@ async def describe_other_work(tree: WorkingTree, quote: Callable[[str], str]) ->
 
 
 def format_names(names: list[str], quote: Callable[[str], str]) -> str:
-    shown = ", ".join(map(quote, names[:NAMES_MAX]))
-    return f"{shown} and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else shown
+    return join_first([quote(name) for name in names[:NAMES_MAX]], len(names))
 
 
 def find_operation(tree: WorkingTree) -> str:
