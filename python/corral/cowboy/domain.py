@@ -204,6 +204,10 @@ def unpack_id(packed: bytes) -> bytes:
     return b"%d-%d" % _PACKED.unpack(packed)
 
 
+def parse_entry_time_ms(entry: str) -> int:
+    return int(entry.partition("-")[0])
+
+
 def previous_id(packed: bytes) -> bytes:
     """The largest id below this one; the zero id stays."""
     value = int.from_bytes(packed, "big")

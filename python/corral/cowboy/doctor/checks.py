@@ -10,7 +10,7 @@ from corral.core.diagnosis.findings import Finding, absent, fault, ok, unknown, 
 from corral.cowboy import source_faults
 from corral.cowboy.doctor import storage
 from corral.cowboy.doctor.facts import Examined, StreamFacts
-from corral.cowboy.domain import pack_id
+from corral.cowboy.domain import parse_entry_time_ms
 
 CLOCK_AHEAD_MAX_MS: Final = 60_000  # how far a stream id's time may be ahead of this host
 CLOCK_STEP_MAX_S: Final = 30.0  # since the start of the daemon
@@ -305,10 +305,6 @@ def check_clock(facts: Examined) -> Iterator[Finding]:
         yield unknown("clock", "the daemon is unavailable", _START_DAEMON)
     else:
         yield ok("clock", "no clock jump, and no id is in the future")
-
-
-def parse_entry_time_ms(entry: str) -> int:
-    return int.from_bytes(pack_id(entry.encode())[:8], "big")
 
 
 def check_redis(facts: Examined) -> Iterator[Finding]:

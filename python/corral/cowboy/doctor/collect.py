@@ -15,9 +15,9 @@ from corral.core.errors import CorralError
 from corral.core.sqlite import migrations
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.doctor import collect_host, collect_tamq, commands, storage
-from corral.cowboy.doctor.checks import ANOMALIES_WINDOW_MS, CLAIMED_STATES, parse_entry_time_ms
+from corral.cowboy.doctor.checks import ANOMALIES_WINDOW_MS, CLAIMED_STATES
 from corral.cowboy.doctor.facts import Consumer, DaemonFacts, Examined, RedisFacts, StreamFacts
-from corral.cowboy.domain import pack_id
+from corral.cowboy.domain import pack_id, parse_entry_time_ms
 from corral.cowboy.engine.store import APPLICATION_ID
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
 from corral.cowboy.streams.admin import (
