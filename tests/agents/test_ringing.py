@@ -46,7 +46,7 @@ async def test_a_backlog_of_ten_with_one_question_rings_twice(shop, alice, serve
         posts = night.list_posts()
         assert "Summary for" in posts[-1]
         assert len(shop.list_pulls()) == 9
-        assert "have passed" in str(posts)
+        assert str(posts).count("The checks have passed") == 9
         assert "They pass together" in posts[-1]
         assert "Finished." not in str(posts)
 

@@ -62,8 +62,8 @@ def test_a_command_is_shown_without_the_systems_shell(monkeypatch, command, scri
 @pytest.mark.parametrize(
     "command",
     [
-        "/work/bash -lc make",
-        "/bin/../work/bash -lc make",
+        "/srv/bash -lc make",
+        "/bin/../srv/bash -lc make",
         "./bash -lc make",
         "bash -lc make",
         "/bin/python -c make",
