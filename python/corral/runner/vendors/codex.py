@@ -359,7 +359,7 @@ class Codex(Vendor):
     def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
         """Its provider keeps its name, or it would refuse the sessions from before."""
         settings = ["features.plugins=false", "analytics.enabled=false"]
-        settings.append("check_for_update_on_startup=false")
+        settings += ["features.statsig_gates=false", "check_for_update_on_startup=false"]
         config = parse_object(environment.get("CODEX_CONFIG", ""))
         url = str(config.get("openai_base_url") or environment.get("OPENAI_BASE_URL", "")).strip()
         if url and "?" not in url:  # a query may hold a secret
