@@ -192,7 +192,7 @@ def blocking_detector() -> Iterator[BlockingDetector]:
         )
         function.can_block_in("corral/core/files.py", "describe_loss")
         function.can_block_in("corral/core/system/procfs.py", "list_listeners")
-        function.can_block_in("corral/local/servers/synapse.py", "write")
+        function.can_block_in("corral/local/servers/synapse.py", {"write", "answers"})
         function.can_block_in("corral/local/stack/gateway.py", "_describe_commands")
     yield detector
     detector.deactivate()
