@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.errors import CorralError
+from corral.core.text import join_first
 from corral.overview.lines import Line
 from corral.runner.network import refusals
 from corral.runner.network.hosts import parse_entries
@@ -116,11 +117,7 @@ def summarise_rejections(listing: str, options: Mapping[str, str]) -> Iterator[L
             target = f"{address}:{port}"
             targets[uid].append(f"{target} ({options[target]})" if target in options else target)
     for uid, denied in targets.items():
-        shown = ", ".join(sorted(denied)[:DENIALS_SHOWN_MAX])
-        more = len(denied) - DENIALS_SHOWN_MAX
-        text = f"denied in 24 hours: {shown}"
-        if more > 0:
-            text += f" and {more} more"
+        text = f"denied in 24 hours: {join_first(sorted(denied)[:DENIALS_SHOWN_MAX], len(denied))}"
         hint = "to allow a destination, add it to the agent's hostServices or egress.allowedHosts"
         yield Line("host", f"firewall {_user_name(uid)}", "warn", text, hint, "egress_denied")
 

@@ -15,6 +15,7 @@ from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.ports import AuthFailed, Limited, Unreachable
 from corral.bridge.settings import BridgeSettings
 from corral.core import logs
+from corral.core.text import join_first
 
 NAMED_MAX: Final = 10
 
@@ -77,9 +78,7 @@ class LostAccess:
         return None
 
     def _describe(self, setting: str, users: Collection[str]) -> str:
-        names = ", ".join(f"`{user}`" for user in sorted(users)[:NAMED_MAX])
-        if len(users) > NAMED_MAX:
-            names += f" and {len(users) - NAMED_MAX} more"
+        names = join_first([f"`{user}`" for user in sorted(users)[:NAMED_MAX]], len(users))
         action = "use" if setting == "allowed_senders" else "invite"
         text = (
             f"Since the upgrade, {names} can no longer {action} the agents: other servers and "

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
-from corral.core.text import printable
+from corral.core.text import join_first, printable
 from corral.local.tools.discovery import list_programs
 from corral.local.tools.installations import holds_secrets
 from corral.local.tools.scripts import has_secret, read_script
@@ -75,8 +75,7 @@ def list_named_paths(
 
 def format_names(names: Sequence[str]) -> str:
     ordered = sorted(names, key=lambda name: name not in _FAMILIAR)  # familiar ones first
-    rest = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
-    return ", ".join(ordered[:NAMES_MAX]) + rest
+    return join_first(ordered[:NAMES_MAX], len(names))
 
 
 def _warn_of_socket(agent: str, path: Path) -> Finding:

@@ -15,7 +15,7 @@ from corral.bridge.ledger.issue_tasks.issue_runs import BUDGET
 from corral.bridge.ledger.issue_tasks.issues import Ending, IssueTask
 from corral.bridge.ledger.issue_tasks.pause_texts import CAUSES
 from corral.core.failures.kinds import Kind
-from corral.core.text import join_paragraphs
+from corral.core.text import join_first, join_paragraphs
 from corral.core.wire.issues import Obstacle, PullLink
 
 NOT_RETRIED: Final = "I did not retry this task, because the issue has another one by now."
@@ -106,8 +106,7 @@ def link_pull(number: int, url: str | None) -> str:
 
 
 def join_numbers(numbers: Sequence[int], count_max: int) -> str:
-    listed = ", ".join(map(str, numbers[:count_max]))
-    return f"{listed} and {len(numbers) - count_max} more" if len(numbers) > count_max else listed
+    return join_first([str(number) for number in numbers[:count_max]], len(numbers))
 
 
 def format_taken(task: IssueTask) -> str:

@@ -495,5 +495,4 @@ def _shorten(ref: str) -> str:
 
 
 def _format_names(names: Sequence[str], count: int) -> str:
-    shown = ", ".join(format_name(name) for name in names[:NAMES_MAX])
-    return f"{shown} and {count - NAMES_MAX} more" if count > NAMES_MAX else shown
+    return join_first([format_name(name) for name in names[:NAMES_MAX]], count)
