@@ -125,7 +125,8 @@ def test_the_common_options_are_listed_under_up():
 def test_every_command_has_an_example():
     for program, cli in commands.PROGRAMS.items():
         for words, command in commands.leaves((program,), cli):
-            assert f" {' '.join(words)}" in command.help.partition("\b\n")[2], words
+            example = rf"  ([A-Z_]+=\S+ )?{' '.join(words)}"  # perhaps after a variable
+            assert re.search(example, command.help.partition("\b\n")[2]), words
 
 
 def test_every_error_has_a_documented_exit_code_and_a_meaning() -> None:
