@@ -9,7 +9,7 @@ if sys.argv[:1] == ["-m"] and not sys.flags.safe_path:
     if _module.startswith("corral.") and __path__[0] != f"{sys.path[0]}/corral":
         del sys.path[0]
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 # Every program imports this package before any module that exists only on Linux.
 if sys.platform != "linux":
