@@ -118,7 +118,7 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     selected = []
     for item in items:
-        if item.path.parent in LONG_FOLDERS:
+        if item.path.parent in LONG_FOLDERS and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
         if suites.find_suite(item) == suites.current() or suites.current() not in suites.PARTIAL:
             selected.append(item)

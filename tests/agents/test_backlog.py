@@ -185,6 +185,7 @@ def check_results(shop, night, overview):
     assert sum("Summary for" in post for post in posts) == 1
 
 
+@pytest.mark.timeout(2400)
 @pytest.mark.parametrize("agent", ["claude", "codex"])
 async def test_twenty_issues_are_handed_over_in_the_evening(lab, shop, alice, agent):
     variable, usage = AGENTS[agent]

@@ -21,7 +21,7 @@ from tests.contract.conftest import reachable
 from tests.contract.local.test_account import BOT, alice, bot, server
 from tests.harness.agents.lab import write
 from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
-from tests.harness.bridge.nio_person import ok, shown
+from tests.harness.bridge.nio_person import ok
 
 __all__ = ["alice", "bot", "gitea", "lab", "reachable", "server", "shop"]
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(1200)]
@@ -79,7 +79,7 @@ async def accept_chats(alice):
 
 async def test_a_limit_moves_the_waiting_tasks_and_a_kill_doubles_none(lab, shop, server, alice):
     def list_codys_posts():
-        return [shown(one)["body"] for one in alice.messages(rooms[CODY], CODY)]
+        return Night(alice, rooms[CODY], shop.base, CODY).list_posts()
 
     def show_state():
         paths = [*shop.base.glob("logs/*"), lab.root / "model/requests.jsonl"]

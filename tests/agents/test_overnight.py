@@ -110,13 +110,14 @@ def kill_everything(top):
 class Night:
     """Watches the chat and the task, and fails if a person is needed."""
 
-    def __init__(self, person, room, base):
+    def __init__(self, person, room, base, account=BOT):
         self.person = person
         self.room = room
         self.base = base
+        self.account = account
 
     def list_posts(self):
-        messages = self.person.messages(self.room, BOT)[1:]  # after the welcome
+        messages = self.person.messages(self.room, self.account)[1:]  # after the welcome
         return [shown(one)["body"] for one in messages if "corral.partial" not in one["content"]]
 
     async def wait_for(self, condition, what):

@@ -23,7 +23,7 @@ from tests.harness.agents.lab import (
     write_script,
 )
 
-SLEEP = "RUN{{touch started; sleep 20; touch done}}"
+SLEEP = "RUN{{touch started; sleep 100; touch done}}"
 SERVER = "RUN{{setsid nohup sleep 6001 >/dev/null 2>&1 </dev/null & sleep 1}} ESCALATE"
 
 
@@ -64,7 +64,7 @@ async def stop(lab, chat, prompt):
 async def test_a_stopped_command_leaves_no_file_and_the_history_stays(lab, agent):
     async with open_chat(lab, agent) as chat:
         assert await stop(lab, chat, f"WORD-first {SLEEP}") == "Cancelled."
-        assert not is_running(lab, "sleep 20")
+        assert not is_running(lab, "sleep 100")
         recalled = (await chat.say("recall")).content
         # A stop restarts an agent if it has ended a helper that may be a server.
         is_lost = agent == "gemini-nixpkgs" and b"could not restore" in recalled  # a known limit
@@ -75,7 +75,7 @@ async def test_a_stopped_command_leaves_no_file_and_the_history_stays(lab, agent
 @pytest.mark.parametrize("agent", AGENTS)
 async def test_a_stop_lets_a_script_clean_up_and_spares_an_earlier_server(lab, agent):
     trap = "trap 'sleep 0.5; touch cleaned; exit' TERM"
-    write_script(lab.work / "deploy.sh", trap, "touch started", "sleep 20", "touch done")
+    write_script(lab.work / "deploy.sh", trap, "touch started", "sleep 100", "touch done")
     async with open_chat(lab, agent) as chat:
         await chat.say(SERVER)
         assert is_running(lab, "sleep 6001")
@@ -91,7 +91,7 @@ async def test_a_stop_lets_a_script_clean_up_and_spares_an_earlier_server(lab, a
 
 
 async def test_a_script_of_codex_does_not_go_on_to_its_next_command(lab):
-    steps = ("touch started; sleep 20", "touch done")
+    steps = ("touch started; sleep 100", "touch done")
     script = ";".join(f"await tools.exec_command({json.dumps({'cmd': one})})" for one in steps)
     async with open_chat(lab, "codex") as chat:
         await chat.say(SERVER)
@@ -153,7 +153,7 @@ def test_a_stop_in_the_room_leaves_no_file_and_keeps_the_history(lab, agent, fla
                 finally:
                     order.kill()
         assert re.search(rf"Canceled by \S+ {LEFTOVERS[Leftover.EARLIER_RUN]}", notice), notice
-        assert not is_running(lab, "sleep 20")
+        assert not is_running(lab, "sleep 100")
         assert "remembered: first" in shell.run(*say, "recall").stdout
         assert is_running(lab, "sleep 6001")
     assert not (lab.work / "done").exists()
