@@ -118,8 +118,10 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     selected = []
     for item in items:
-        if item.path.parent in LONG_FOLDERS and not item.get_closest_marker("timeout"):
-            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
+        if item.path.parent in LONG_FOLDERS:
+            own = item.get_closest_marker("timeout")
+            timeout_s = max(LONG_TIMEOUT_S, own.args[0] if own else 0)
+            item.add_marker(pytest.mark.timeout(timeout_s), append=False)
         if suites.find_suite(item) == suites.current() or suites.current() not in suites.PARTIAL:
             selected.append(item)
     if config.getoption(suites.SAMPLE_OPTION):

@@ -17,7 +17,7 @@ from tests.contract.local.kit import WAIT_S
 from tests.harness.agents.lab import write
 
 __all__ = ["lab"]
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 PRICE = 0.30
 RESPONSES_MAX = 5
 CUT_OFF_MAX = 0.25  # the estimated input of a call that a kill or stop has cut off

@@ -44,14 +44,12 @@ def patient_lab():
         yield started
 
 
-@pytest.mark.timeout(900)
 @pytest.mark.parametrize("agent", OUTAGE_STATUSES)
 async def test_a_task_passes_three_limits_and_an_outage(lab, agent):
     await pass_limits_and_outage(lab, agent, 0, "CLAUDE_CODE_MAX_RETRIES=0")
 
 
 @pytest.mark.suite("exhaustive")
-@pytest.mark.timeout(900)
 @pytest.mark.parametrize("agent", OUTAGE_STATUSES)
 async def test_a_task_passes_three_limits_and_a_five_minute_outage(patient_lab, agent):
     await pass_limits_and_outage(patient_lab, agent, OUTAGE_S)
@@ -95,7 +93,6 @@ async def pass_limits_and_outage(lab, agent, outage_s, *variables):
         assert not room.posts("!retry")
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("agent", ["claude", "codex"])
 async def test_a_kill_or_restart_is_safe_only_while_no_call_runs(lab, agent):
     async def interrupt(prompt, sign, end):
@@ -164,7 +161,6 @@ async def test_an_outage_in_a_turn_of_the_agents_own_may_be_retried(lab, agent):
         assert read_failure(notice).safe_stop_ms
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("agent", ["claude", "codex"])
 async def test_a_task_finishes_after_a_limit_and_a_kill_between_commands(lab, agent):
     chain = ChainStack(configure_runner(lab, agent))
@@ -235,7 +231,6 @@ SHORT_LIMITS = {
 }
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("agent", SHORT_LIMITS)
 async def test_a_task_passes_each_short_rate_limit_of_an_api_key(patient_lab, agent):
     lab = patient_lab

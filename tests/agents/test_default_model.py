@@ -14,7 +14,7 @@ from tests.agents.test_sandbox import open_shell
 from tests.contract.local.kit import WAIT_S
 from tests.harness.agents.lab import OPENCODES, AgentLab, write
 
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 MISSING = "neither a key nor a login"
 
 

@@ -100,7 +100,6 @@ def tell_terminal(window, base, known):
     until(lambda: any(reply in file.read_text() for file in files), WAIT_S, "the stored reply")
 
 
-@pytest.mark.timeout(900)
 @pytest.mark.variant("sandbox")
 @pytest.mark.parametrize("sandbox", ["--isolate", "--sandbox", "--no-sandbox"])
 @pytest.mark.parametrize("agent", ["claude", "codex"])
@@ -196,7 +195,6 @@ def assert_keeps_work_apart(first, second):
     assert "somebody's words" not in diff
 
 
-@pytest.mark.timeout(900)
 @pytest.mark.variant("sandbox")
 @pytest.mark.parametrize("sandbox", ["--sandbox", "--no-sandbox"])
 @pytest.mark.parametrize("agent", ["claude", "codex"])
@@ -250,7 +248,6 @@ def test_a_day_that_starts_in_a_subfolder_loses_no_turn(agent, sandbox):
                 continue_by_habit(lab, shell, phone, program)
 
 
-@pytest.mark.timeout(900)
 def test_the_terminal_refuses_a_worktree_and_names_the_room_and_who_answered():
     ready_to_start()
     with AgentLab(share=[synapse.find_python().parents[1]]) as lab:

@@ -32,7 +32,7 @@ from tests.harness.agents.lab import (
 from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start
 
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 WAIT_S = 90
 NAMES = ("ada", "bob", "eve")
 # The model logs each text that begins like a note of the runner's.

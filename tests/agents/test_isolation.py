@@ -29,7 +29,7 @@ from tests.harness.agents.lab import (
 )
 from tests.harness.replication import certificates
 
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 KEY = "hidden-dummy-4711"
 REGISTRY = "registry.example.org"
 # These count as public, but belong to nobody. They exist on the lab's loopback.

@@ -17,7 +17,7 @@ from tests.harness.agents.lab import write
 from tests.harness.forge.uploads import attach, draw_png
 
 __all__ = ["alice", "bot", "gitea", "lab", "reachable", "server", "shop"]
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 SHOW = "RUN{{./step read 1}} NEXT HOLD{{listed}} RUN{{./step read 1}}"
 
 

@@ -15,7 +15,7 @@ from tests.contract.local.kit import WAIT_S
 from tests.harness.agents.lab import AgentLab, find_preset, write
 from tests.lint.repository import ROOT
 
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 GATEWAY = "gateway.example.org"
 # For statistics, plugins and lists of models.
 SIDE_HOSTS = (
@@ -31,7 +31,7 @@ SIDE_HOSTS = (
 LOSSES = {
     "server-managed settings": "/api/claude_code/(settings|policy_limits)",
     "global prompt cache": "prompt-caching-scope",
-    "API betas": "diagnos|side-query|system-clear-at|thinking-binding-controls",
+    "API betas": "cyber-verification|diagnos|side-query|system-clear-at|thinking-binding-controls",
     "statistics": "^play.googleapis.com|^ab.chatgpt.com",
     "model lists": "/codex/models|^models[.]",
     "plugins": "/plugins",

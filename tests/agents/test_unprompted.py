@@ -17,7 +17,7 @@ from tests.harness.bridge.webhook_sender import sign, write_secret
 from tests.harness.chain.stack import AGENT, PATIENCE_S, ChainStack
 
 __all__ = ["lab"]
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
 class ScheduleStack(ChainStack):

@@ -29,7 +29,7 @@ from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, w
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 STILL_S = REPORT_GRACE_S + 5  # longer than the runner waits for a reaction to the end of work
 TIMER_STILL_S = 90  # longer than the period of Claude's shortest timer
 PROGRAM_ARGUMENTS = {"claude": b"--input-format", "codex": b"app-server"}

@@ -112,7 +112,6 @@ async def of_ghost(person: Person, room_id: str, ghost: str) -> list[dict[str, A
     return [one for one in await person.history(room_id) if one["sender"] == ghost]
 
 
-@pytest.mark.timeout(900)
 async def test_the_room_shows_each_message_whole_and_once(folder: Path) -> None:
     ready_to_start()
     async with WarmStack(Options(folder / "stack", settings=SETTINGS)) as stack:

@@ -40,7 +40,6 @@ async def chain():
         yield made
 
 
-@pytest.mark.timeout(300)
 async def test_a_kill_leaves_one_current_comment(chain, room):
     forge = chain.forge
 

@@ -2,8 +2,6 @@
 
 import json
 
-import pytest
-
 from corral.bridge import crashpoints
 from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import BRIDGE
@@ -45,7 +43,6 @@ IS_IN_STATE = "SELECT state = $2 AND summarised = $3 FROM bridge_issues WHERE nu
 IS_POSTED = "SELECT count(*) = count(done_at) FROM bridge_room_notices"
 
 
-@pytest.mark.timeout(600)
 async def test_each_task_is_paused_once_and_goes_on_once():
     async def wait_for_row(*query):
         await until_async(lambda: chain.pool.fetchval(*query), PATIENCE_S, query[0])

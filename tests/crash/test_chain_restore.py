@@ -155,7 +155,6 @@ async def all_end(chain: ChainStack, count: int) -> list[Mapping[str, Any]]:
     return rows
 
 
-@pytest.mark.timeout(600)
 async def test_a_turn_started_before_the_backup_does_not_start_again(
     chain: ChainStack, tmp_path: Path
 ) -> None:
@@ -202,7 +201,6 @@ async def test_a_turn_started_before_the_backup_does_not_start_again(
     assert sorted(starts.values()) == [1] * 7, starts
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("chain", [BacklogStack], indirect=True)
 async def test_running_and_waiting_issue_tasks_are_restored(chain, tmp_path):
     user = Path(chain.bridge.postgres.socket_dir).owner()

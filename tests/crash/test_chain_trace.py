@@ -15,7 +15,7 @@ from corral.local.stack.gateway import GATEWAY, SOURCE
 from tests.harness.chain.live import KINDS, LiveChain
 from tests.harness.chain.stack import AGENT
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 INBOX, OUTBOX = f"{AGENT}:{SOURCE}:inbox", f"{AGENT}:{SOURCE}:outbox"
 

@@ -2,8 +2,6 @@
 
 import io
 
-import pytest
-
 from corral.local.servers import wait
 from corral.local.stack.bridge import BRIDGE, ghost_of
 from corral.local.stack.cowboy import DAEMON, RUNNER
@@ -30,7 +28,6 @@ async def send_voice_note(person, room, data):
     await person.send(room, content)
 
 
-@pytest.mark.timeout(900)
 async def test_a_spoken_note_is_answered_once_across_kills(tmp_path, monkeypatch):
     ready_to_start()
     command, path = speech.install_transcriber(tmp_path)
@@ -64,7 +61,6 @@ async def test_a_spoken_note_is_answered_once_across_kills(tmp_path, monkeypatch
         assert not [log for log in chain.base.rglob("*.log") if b"weather" in log.read_bytes()]
 
 
-@pytest.mark.timeout(600)
 async def test_a_transcriber_that_times_out_is_a_failure_that_can_be_retried(tmp_path, monkeypatch):
     ready_to_start()
     runner = {"kind": "exec", "command": ["cat"], "transcriber": ["sh"], "transcriber_timeout_s": 3}

@@ -9,7 +9,6 @@ import re
 from pathlib import Path
 
 import aiohttp
-import pytest
 
 from corral.local.servers.wait import until_async
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
@@ -20,7 +19,6 @@ FILES = 100
 FILE_BYTES = 5 * 1024 * 1024
 MEMORY_MAX_MIB = 200
 WAIT_S = 400
-pytestmark = pytest.mark.timeout(WAIT_S + 60)
 
 
 def peak_mib(pid):

@@ -16,8 +16,6 @@ from tests.harness.night.stack import JOBS_MAX, open_stack
 from tests.harness.night.trial import play_nights
 from tests.lint.repository import ROOT
 
-pytestmark = pytest.mark.timeout(600)
-
 
 class Mutation(NamedTuple):
     """A change to the source that breaks `rule` in the night of `seed`."""

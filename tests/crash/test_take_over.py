@@ -18,8 +18,6 @@ from tests.contract.bridge.account.test_outages import copy_database
 from tests.harness.bridge.account_stack import ALICE, account_stack
 from tests.harness.bridge.encrypted_stack import GHOST, TIMEOUT_S
 
-pytestmark = pytest.mark.timeout(600)
-
 HOMESERVER = {"rc_login": {"address": UNLIMITED, "account": UNLIMITED}, "rc_message": UNLIMITED}
 READY, STANDBY = "ready", "another_replica_takes_transactions"
 

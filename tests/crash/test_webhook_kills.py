@@ -59,7 +59,6 @@ async def post(http, stack, body):
             return (await got.json())["result"] if got.ok else None
 
 
-@pytest.mark.timeout(600)
 async def test_each_delivery_gets_one_run_and_one_reply(folder):  # noqa: F811
     async with running(folder) as (killed, person, room_id, http):
         stack = killed.stack
@@ -78,7 +77,6 @@ async def test_each_delivery_gets_one_run_and_one_reply(folder):  # noqa: F811
             assert await ledger.fetchval("SELECT sum(runs) FROM bridge_usage") == len(KILLS)
 
 
-@pytest.mark.timeout(600)
 async def test_a_delivery_that_waits_past_the_budget_runs_once_when_redelivered(folder):  # noqa: F811
     async with running(folder, unprompted_budget={"cost": 1}) as (killed, person, room_id, http):
         stack, target = killed.stack, Target(killed.stack.postgres.dsn("bridge"))
