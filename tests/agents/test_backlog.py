@@ -198,6 +198,7 @@ async def test_twenty_issues_are_handed_over_in_the_evening(lab, shop, alice, ag
     shop.configure(f'preset = "{agent}"')
     options = [*read_options(agent), *list_options(lab, variable), *shop.options]
     options += ["--issue-label=corral", f"--task-cost-max={CAP}"]
+    options.append("--bridge-setting=loop_turns_max=0")  # `read_costs` asks as fast as a bot
     with shop.shell.up(*options, "--bridge-setting=unprompted_budget.cost=100") as up:
         allow_steps(shop.shell, shop.base)
         night = Night(alice, await accept_chat(alice), shop.base)
