@@ -142,6 +142,8 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
             return [hint]
     if isinstance(intent, Command):
         reply = await _resolve_command(batch, facts, request, intent)
+        if isinstance(reply, RoomNotice):
+            reply = replace(reply, asked=request)
         return [reply, *await _resolve_new(batch, facts, recipient)]
     if isinstance(intent, Request) and intent.starts_conversation:
         return [RoomNotice.in_reply(NoticeKind.NEW, request), request]

@@ -26,13 +26,14 @@ async def respond_to_everything(bridge, person, room_id, text):
     raise AssertionError("the loop did not stop")
 
 
-async def test_an_auto_responder_gets_one_notice_and_then_silence(bridge, alice):
+@pytest.mark.parametrize(("answer", "prompts"), [("Automatic reply {}", 5), ("!status", 1)])
+async def test_an_auto_responder_gets_one_notice_and_then_silence(bridge, alice, answer, prompts):
     async with bridge.configured(sender_rate_per_min=6000, loop_turns_max=5):
         # The reply to the greeting counts, so the same bridge process has to see both.
         direct = await alice.room(ECHO, is_direct=True)
         await alice.sees(direct, ECHO, "Hi, I am Echo")
-        said = await respond_to_everything(bridge, alice, direct, "Automatic reply {}")
-    assert len(bridge.prompts()) == 5
+        said = await respond_to_everything(bridge, alice, direct, answer)
+    assert len(bridge.prompts()) == prompts
     assert ["loop of automatic replies" in text for text in said].count(True) == 1
 
 

@@ -116,8 +116,8 @@ class LoopBreaker:
             return item
         if not self._is_looping(notice, notice.reply_to, "", now_s):
             return item
-        if notice.command:  # its sender must learn that the command has not run
-            return Refusal(replace(notice.command, may_answer=False), Reason.LOOP)
+        if command := notice.command or notice.asked:  # its sender must learn that it has not run
+            return Refusal(replace(command, may_answer=False), Reason.LOOP)
         if isinstance(item, Cancel):
             return replace(item, otherwise=None)
         return Ignored(notice.reply_to, Reason.LOOP, notice.position)
