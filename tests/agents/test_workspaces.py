@@ -188,7 +188,9 @@ async def test_an_edit_begins_with_its_file_and_shows_its_lines_once(start, agen
     assert question.content.count(f"new {29:050}".encode()) == 1
     await chat.answer(question, "no")
     question = await chat.say(write_file(agent, path, "x\n"))
-    assert b"Make this change?\n\n- **would overwrite** `a.txt`" in question.content
+    # Claude's newest adapter also sends the old text.
+    change = b"change** `a.txt` (+1 -30)" if agent == "claude" else b"overwrite** `a.txt`"
+    assert b"Make this change?\n\n- **would " + change in question.content
     await chat.answer(question, "no")
     question = await chat.say("RUN{{rm a.txt}}")
     assert b"Run this?\n\n```\nrm a.txt\n" in question.content
