@@ -221,7 +221,8 @@ def test_a_day_that_starts_in_a_subfolder_loses_no_turn(agent, sandbox):
             phone = Phone(lab, base)
             assert phone.tell("earlier") == "earlier"
             default_model = lab.last_model()
-            with Window([*program, "WORD-desk"], folder, shell.env) as desk:
+            unknown = ["--model=claude-opus-99"] if agent == "claude" else []
+            with Window([*program, *unknown, "WORD-desk"], folder, shell.env) as desk:
                 desk.shows("remembered: desk")
                 desk.press("!")
                 desk.enter("offer-it")
@@ -229,7 +230,7 @@ def test_a_day_that_starts_in_a_subfolder_loses_no_turn(agent, sandbox):
                 assert str(folder) in phone.sees("terminal offers")
                 phone.say("accept", "now continues")
             reply = phone.say("WORD-phone", "remembered: desk,phone")
-            assert ("default model" in reply) == (agent == "claude")  # its terminal has a newer one
+            assert ("default model" in reply) == bool(unknown)
             assert lab.last_model() == default_model
             assert str(folder) in lab.read_notes("WORD-phone")
             assert "last asked “WORD-earlier”" in phone.say("!handoff", "earlier conversation")
