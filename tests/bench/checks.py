@@ -1,6 +1,6 @@
 """`./corral bench checks`: what Corral adds to a check, and how many runs a merge order needs.
 
-A runner with real sandboxes follows a mock of GitHub, whose repository has Corral's own files.
+A runner with real sandboxes follows a mock of GitHub, with a small or a large repository.
 Each round pushes a commit, and times its fetch, clone, sandbox, command and stored result. The
 baseline clones the same commit from the mock and runs the same command. Then 20 pull requests are
 opened, which pass together, and another 20 of which two fail together.
@@ -18,17 +18,18 @@ import pytest
 from corral.runner.checks.outcomes import CheckState
 from corral.runner.checks.queue import Rank
 from tests.bench.figures import take_median
+from tests.bench.large_clones import import_history
 from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
 from tests.harness.forge.merging import CHECK, Merging
 from tests.harness.forge.mocks import GitHubMock
-from tests.lint.repository import ROOT
 from tests.unit.runner.turns.conftest import Runner
 
 COUNT = 20
 PARTNER = 16  # no pair needs more runs than this one
 CULPRIT = 17
 BOUNDS: Bounds = {
-    "added to a check, s": (("one", "added_s"), 2.0, 2.0, False),
+    "added to a check, s": (("small", "added_s"), 2.0, 2.0, False),
+    "… in a large repository": (("large", "added_s"), 2.0, 2.0, False),
     "20 that pass: further runs": (("passing", "further_runs"), 1, 1, False),
     "one culprit: runs beyond that": (("culprit_runs",), 12, 12, False),
     "no check, one pull request: files": (("unused", "files"), 0, 0, False),
@@ -90,8 +91,7 @@ async def run_on_mock(measure, *arguments, check=CHECK, is_large=False):
         pytest.MonkeyPatch.context() as monkeypatch,
     ):
         if is_large:
-            mock.git(f"--work-tree={ROOT}", "add", "python", "tests", "docs", "modules")
-            mock.git(f"--work-tree={ROOT}", "commit", "-qm", "Import")
+            import_history(mock.bare)
         mock.add_commit("main", {"tax": "here\n", "base.needs": ""})
         merging = Merging(Runner(Path(name)), mock, monkeypatch, check)
         try:
@@ -105,7 +105,8 @@ def measure_all(rounds):
     """Each runner has its own event loop, so that none of its timers outlasts it."""
     clashing = {PARTNER: {"tax": "gone\n"}, CULPRIT: {"cart.needs": "tax\n"}}
     return {
-        "one": asyncio.run(run_on_mock(time_checks, rounds, is_large=True)),
+        "small": asyncio.run(run_on_mock(time_checks, rounds)),
+        "large": asyncio.run(run_on_mock(time_checks, rounds, is_large=True)),
         "passing": asyncio.run(run_on_mock(count_runs, {})),
         "clashing": asyncio.run(run_on_mock(count_runs, clashing)),
         "unused": asyncio.run(run_on_mock(count_unused, check="")),
@@ -113,7 +114,8 @@ def measure_all(rounds):
 
 
 def show(figures):
-    print(f"one check: {listed(figures['one'])}")
+    for size in ("small", "large"):
+        print(f"one check, {size} repository: {listed(figures[size])}")
     show_bounds(figures["bounds"])
 
 

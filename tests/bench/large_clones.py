@@ -43,17 +43,23 @@ def generate_history(objects):
             yield b"M 644 inline %d/%d\ndata %d\n%b\n" % (folder, file, len(content), content)
 
 
-def create_project(folder, objects):
-    """Return the owner's repository, which has an unpublished commit."""
-
-    def git(*arguments, **options):
-        subprocess.run(["git", *arguments], cwd=folder, env=GIT_ENV, check=True, **options)
-
-    git("init", "-q", "--bare", "--initial-branch=main", "server")
+def import_history(bare, objects=OBJECTS):
+    """Replace that repository's `main`."""
     with tempfile.TemporaryFile() as commands:
         commands.writelines(generate_history(objects))
         commands.seek(0)
-        git("-C", "server", "fast-import", "--quiet", stdin=commands)
+        command = ["git", "-C", bare, "fast-import", "--quiet", "--force"]
+        subprocess.run(command, stdin=commands, env=GIT_ENV, check=True)
+
+
+def create_project(folder, objects):
+    """Return the owner's repository, which has an unpublished commit."""
+
+    def git(*arguments):
+        subprocess.run(["git", *arguments], cwd=folder, env=GIT_ENV, check=True)
+
+    git("init", "-q", "--bare", "--initial-branch=main", "server")
+    import_history(folder / "server", objects)
     git("clone", "-q", "server", "shop")
     git("-C", "shop", "commit", "-qm", "Unpublished", "--allow-empty")
     return folder / "shop"

@@ -1,7 +1,7 @@
 """`./corral bench start`: the time of a restart of `corral up --bridge`, and of `corral status`.
 
 A restart, until "ready", is compared with a start of the same deployment's Synapse alone. `status`
-is compared with release 0.6's, each on a running deployment of its own. The contenders alternate,
+is compared with release 0.11's, each on a running deployment of its own. The contenders alternate,
 and a first round that compiles the code is not counted. Exit status: 0; 1 if `--check` finds a
 result past its limit.
 """
