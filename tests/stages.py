@@ -83,7 +83,7 @@ STAGES = (
     Stage("lint", 600),
     Stage("contract", 14400, spare_workers=2),
     Stage("contract", 2400, floor=True, folders=OLDEST_CONTRACT),
-    Stage("agents", 10800, spare_workers=3),
+    Stage("agents", 10800),  # each test fills a core, so more at once outrun their waits
     Stage("crash", 10800, spare_workers=2),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.

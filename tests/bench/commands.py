@@ -1,4 +1,4 @@
-"""Time the commands that take, list and stop issue tasks, with few and with many of them.
+"""Time the commands that take, list, drop and stop issue tasks, with few and with many of them.
 
 One chat gets more and more tasks, and as many quiet pull requests. The baseline is `!help`, which
 the bridge answers without reading anything.
@@ -25,6 +25,8 @@ ROUNDS = 9
 ANSWERS = {
     "!help": "Just write to me",
     "!issues": "**Running**",
+    "!issues all": "**Running**",
+    "!issues 2": "Issue 2 in",
     "!status": "Open requests",
     "!usage": "usage",
     "!pulls": "Open pull requests",
@@ -81,6 +83,8 @@ async def time_commands(stack, chat, added):
         rounds = [await time_program_ms(stack, words) for _ in range(ROUNDS)]
         figures[name] = statistics.median(rounds)
     figures["!stop all"] = await chat.time_reply("!stop all", "Stopped issue") * 1000
+    first = max(stack.forge.issues) - added + 1  # it has a clone
+    figures["!drop"] = await chat.time_reply(f"!drop {first}", "dropped. It has no clone") * 1000
     return figures
 
 
