@@ -142,8 +142,6 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
             return [hint]
     if isinstance(intent, Command):
         reply = await _resolve_command(batch, facts, request, intent)
-        if isinstance(reply, RoomNotice):
-            reply = replace(reply, asked=request)
         return [reply, *await _resolve_new(batch, facts, recipient)]
     if isinstance(intent, Request) and intent.starts_conversation:
         return [RoomNotice.in_reply(NoticeKind.NEW, request), request]
@@ -247,26 +245,27 @@ async def _resolve_command(
     """Turn a bridge command into the room notice that runs it or replies to it."""
     if facts.room.known and request.ghost not in facts.room.ghosts:
         return request  # the worker reports that the agent is not a member
+    notice = replace(RoomNotice.in_reply(intent.command.name, request), asked=request)
     # With an open request, the command would have been a `Stop`.
     if intent.command is commands.CANCEL:
-        return RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, request)
+        return replace(notice, kind=NoticeKind.NOTHING_TO_CANCEL)
     if intent.command is commands.NOW:
-        return replace(RoomNotice.in_reply(NoticeKind.NOW, request), refers_to=request.reply_to)
+        return replace(notice, kind=NoticeKind.NOW, refers_to=request.reply_to)
     if intent.command is commands.ISSUE:
         return _resolve_issue(facts, request)
     if intent.command is commands.ISSUES and (argument := facts.typed.parsed.calls[0].argument):
         if selection := issue_arguments.parse_selection(argument):
-            return replace(RoomNotice.in_reply(intent.command.name, request), selection=selection)
+            return replace(notice, selection=selection)
         return typos.make_hint(facts, request.ghost, issue_arguments.offer_command(argument))
     if intent.command is commands.DROP:
         if request.attachments or drop_arguments.parse_command(request.text) is None:
             return typos.make_hint(facts, request.ghost, drop_texts.USAGE)
-        return replace(RoomNotice.in_reply(NoticeKind.DROP, request), command=request)
+        return replace(notice, kind=NoticeKind.DROP, command=request)
     if intent.command in schedule_commands.COMMANDS:
         if is_creation(request.text):
             request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)
-        return replace(RoomNotice.in_reply(NoticeKind.SCHEDULE, request), command=request)
-    return RoomNotice.in_reply(intent.command.name, request)
+        return replace(notice, kind=NoticeKind.SCHEDULE, command=request)
+    return notice
 
 
 def _resolve_issue(facts: Facts, request: Mention) -> RoomNotice:
