@@ -3,7 +3,7 @@
 from functools import partial
 
 from corral.runner.acp.roster import Roster
-from corral.runner.follow.follower import BusyConversation
+from corral.runner.follow.activity import BusyConversation
 from corral.runner.projects.projects import Location, Projects
 
 

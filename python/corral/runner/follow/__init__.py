@@ -17,6 +17,7 @@ Start at `follower`, which the rest of the runner calls. A pull request then tak
 failing polls. `records` and `snapshots` define the stored data. `texts` and `overview` have the
 wording. `labels` polls for issues that are handed over by a label, within the same budget.
 So does `blocker_polls` for what blocks waiting tasks, through its child `blockers_main`.
+`activity` says which pull requests are in use.
 `merge_orders` compares the pull requests on one base with each other.
 `watches` tells a bridge the `pull_facts` of its issue tasks, and whether their issues are open.
 `writer_checks` finds the projects whose forge does not say who may write.

@@ -3,17 +3,18 @@
 import asyncio
 import contextlib
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from corral.core.clock import wall_ms
 from corral.core.diagnosis.findings import Finding
 from corral.core.wire.costs import TaskCost
 from corral.core.wire.pulls import Entry
 from corral.runner.follow import event_rules, overview, texts, tracker, turns
+from corral.runner.follow.activity import Activity, BusyConversation, LastRequest
 from corral.runner.follow.labels.poller import LabelPoller
 from corral.runner.follow.merge_orders import MergeOrders
 from corral.runner.follow.poller import Poller, PollerContext
@@ -24,7 +25,7 @@ from corral.runner.follow.tracker import JournalTracker
 from corral.runner.follow.turns import TurnDecision
 from corral.runner.follow.writer_checks import WriterChecks
 from corral.runner.forge import conversations
-from corral.runner.forge.records import journal, pull_checks, sightings
+from corral.runner.forge.records import journal, pull_checks
 from corral.runner.forge.records.journal import Step
 from corral.runner.forge.statuses.status import Status
 from corral.runner.projects.repositories.git import Git
@@ -43,22 +44,9 @@ if TYPE_CHECKING:
 
 RETRY_WAIT_MS: Final = 3_600_000  # an automatic retry that is this late no longer starts
 RESET_WAIT_MAX_MS: Final = 6 * 3_600_000  # no retry waits longer for a usage limit to reset
-SIGHTING_FRESH_MS: Final = 75_000  # a running `cowboy pr wait` reads more often than this
 SHOWN_MAX: Final = 5000
 UPKEEP_INTERVAL_S: Final = 3600.0
 TERMINAL_INTERVAL_S = 5.0
-
-
-class BusyConversation(NamedTuple):
-    """A conversation whose agent is running, and so may be working on a pull request.
-
-    It runs a turn, or a background command, subagent or timer.
-    """
-
-    channel: Channel
-    project: str
-    has_turn: bool  # False if only background work goes on
-    read_branch: Callable[[], Awaitable[str]]  # asks git for its clone's current branch
 
 
 class Follower:
@@ -347,7 +335,8 @@ class Follower:
         self._in_commands.discard(channel.directory)
         has_replied = result.outcome == RunOutcome.COMPLETED
         may_be_retried = bool(result.failure.safe_stop_ms)
-        shown = {} if is_command else _read_sightings(channel).comments
+        request = LastRequest(channel, self._tracker)
+        shown = {} if is_command else request.seen.comments
         poller = self._pollers.get(channel.read_record(records.PROJECT).get("name", ""))
         home = conversations.read_home(channel)
         if poller:
@@ -357,7 +346,7 @@ class Follower:
                 continue
             if has_replied:
                 self._record_reply(record, shown.get(record.number, []), statuses)
-            elif may_be_retried and self._is_request_about(channel, record):
+            elif may_be_retried and request.is_about(record):
                 self._hold_for_retry(record, channel, result)
             if record.branch in statuses or event_rules.list_unreported(record):
                 self._poll_soon(record.project)
@@ -368,7 +357,7 @@ class Follower:
     def record_cost(self, channel: Channel, cost: TaskCost) -> None:
         """Count a task's total for each pull request that it has pushed or follows up."""
         project = channel.read_record(records.PROJECT).get("name")
-        followed_up = _read_followed_up(channel)
+        followed_up = LastRequest(channel, self._tracker).followed_up
         home = conversations.read_home(channel)
         for record in list(self._store.records.values()):
             if (record.project, record.address.home) != (project, home):
@@ -411,6 +400,7 @@ class Follower:
         """
         self._read_busy_journals()
         places = self.merge_orders.find_places() if self.merge_orders else {}
+        activity = Activity(self._list_busy(), self._tracker, self._store)
         entries = []
         for poller in self._pollers.values():
             for record in poller.list_records():
@@ -420,7 +410,7 @@ class Follower:
                 belongs_to_chat = address.home == home or is_from_this_group
                 has_ended = record.snapshot is not None and not record.snapshot.status.is_open
                 if belongs_to_chat and not has_ended:
-                    is_in_use = await self._is_in_use(record, asks_git=False)
+                    is_in_use = await activity.is_in_use(record, asks_git=False)
                     staleness = poller.explain_staleness(record)
                     entry = overview.describe_record(
                         record,
@@ -495,58 +485,15 @@ class Follower:
     async def _is_in_use(
         self, record: PullRecord, excluding: Channel | None = None, *, asks_git: bool = True
     ) -> bool:
-        """Whether a request is working on this pull request, or is waiting for a retry to do so.
+        """Whether the pull request is in use now, by another conversation than `excluding`.
 
-        Only the conversations of its project and home directory count, except `excluding`.
         Without `asks_git` no process is started, so this misses a request that has only checked
         out the branch.
         """
-        if wall_ms() < record.held_until_ms:
-            return True
-        for busy in list(self._list_busy()):
-            channel = busy.channel
-            place = (busy.project, conversations.read_home(channel))
-            is_excepted = excluding is not None and excluding.directory == channel.directory
-            if is_excepted or place != (record.project, record.address.home):
-                continue
-            self._tracker.catch_up(channel)
-            if await self._is_used_by(busy, self._store.records.get(record.key, record), asks_git):
-                return True
-        return False
-
-    async def _is_used_by(self, busy: BusyConversation, record: PullRecord, asks_git: bool) -> bool:
-        """Whether this busy conversation is working on the pull request.
-
-        A turn is if its request is about the pull request or, with `asks_git`, its clone is on
-        that branch. Between turns, only a background `cowboy pr wait` counts.
-        """
-        if not busy.has_turn:
-            seen = _read_sightings(busy.channel)
-            return record.number in seen.comments and wall_ms() - seen.at_ms < SIGHTING_FRESH_MS
-        if self._is_request_about(busy.channel, record):
-            return True
-        return asks_git and await busy.read_branch() == record.branch
-
-    def _is_request_about(self, channel: Channel, record: PullRecord) -> bool:
-        """Whether the conversation's last request pushed, read or follows up the pull request."""
-        if _read_followed_up(channel) == record.number:
-            return True
-        address = self._tracker.read_address(channel)
-        if address and tracker.is_same_task(address, record.address):
-            return True
-        seen = _read_sightings(channel)
-        return record.number in seen.comments
-
-
-def _read_followed_up(channel: Channel) -> int | None:
-    """Return the number of the pull request that the conversation follows up, if any."""
-    follow_up = channel.find_record(records.FOLLOW_UP)
-    return follow_up["number"] if follow_up else None
-
-
-def _read_sightings(channel: Channel) -> sightings.Sightings:
-    """Return which pull requests and comments the conversation's current request has read."""
-    return sightings.read_sightings(channel.locate_record(records.FORGE_SIGHTINGS))
+        excepted = excluding.directory if excluding else None
+        busy = [one for one in self._list_busy() if one.channel.directory != excepted]
+        activity = Activity(busy, self._tracker, self._store)
+        return await activity.is_in_use(record, asks_git=asks_git)
 
 
 def _infer_missing_entries(
