@@ -285,7 +285,8 @@ class RoomNotice:
     context_key: str | None = None  # the context that NEW resets or MOVED carries over
     position: int = 0
     command: Mention | None = field(default=None, repr=False)  # of SCHEDULE, ISSUE or DROP
-    asked: Mention | None = field(default=None, repr=False, compare=False)  # any room command
+    # The message of a room command that is not stored. The loop breaker refuses it with a notice.
+    asked: Mention | None = field(default=None, repr=False, compare=False)
     edited_ms: int | None = None  # set if `command` comes from an edit of this time
     by_power: bool = False  # the sender's power level allows pausing other people's schedules
     named_jobs: tuple[str, ...] = ()  # its text is followed by a list of their messages

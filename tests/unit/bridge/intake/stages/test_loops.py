@@ -70,9 +70,10 @@ def test_separate_messages_are_no_turns(options):
     assert room.converse(**options) == 100
 
 
-def test_a_schedule_command_in_a_loop_is_refused_with_a_notice():
+@pytest.mark.parametrize(("text", "name"), [("!unschedule {}", "command"), ("!issues {}", "asked")])
+def test_a_command_in_a_loop_is_refused_with_a_notice(text, name):
     room = Room()
-    room.converse("!unschedule {}", wrap=lambda ask: replace(command(ask), command=ask))
+    room.converse(text, wrap=lambda ask: replace(command(ask), **{name: ask}))
     assert isinstance(room.result, Refusal)
     assert (room.result.reason, room.result.mention.may_answer) == (Reason.LOOP, False)
 
