@@ -233,7 +233,7 @@ class Night:
         if has_happened:
             self.overlaps.update((one, event) for one in ongoing)
         if event in (*plans.KILLS, *plans.REFUSALS) and scene and scene.step:
-            await self._await_failure(event, began_at)
+            await self._await_failure(event, began_at, scene.step)
         elif event in ("!stop", "!new", "!status"):  # the reply may queue behind other rooms'
             await self._watch(lambda seen: seen.after(began_at).search(NO_WELCOME), PATIENCE_S)
         elif event == "!retry":  # it has no reply if it starts a turn
@@ -246,10 +246,13 @@ class Night:
             self._end_fault()
         await self._pause()
 
-    async def _await_failure(self, fault: str, began_at: float) -> None:
+    async def _await_failure(self, fault: str, began_at: float, step: str) -> None:
         self._fault = fault
         ending = f"{checker.WAITS}|{checker.GIVES_UP}"
         await self._watch(lambda seen: self._retry_at or seen.after(began_at).search(ending))
+        # A message that fails with the agent's own turn may reach the ledger before that turn.
+        if step == plans.REPORT and self.evidence.select("did", "queued", "guest"):
+            await self._watch(lambda seen: seen.after(began_at).search(ending).select("posted", ""))
 
     def _is_claude_waiting(self) -> bool:
         return self.plan.manner == "claude" and bool(self._retry_at)

@@ -132,7 +132,15 @@ SELECT w.*, bridge_conversation_key(w) AS key, f.failed_early,
               AND (coalesce((SELECT seq FROM bridge_delegations WHERE job_id = a.caused_by),
                             a.request_seq), a.request_seq) < (task.seq, w.request_seq)
        ) AS ahead,
-       LATERAL (SELECT (ahead.is_open OR o.is_undecided) IS NOT TRUE AS is_next) AS turn
+       LATERAL (
+           SELECT (ahead.is_open OR o.is_undecided) IS NOT TRUE AND NOT EXISTS (
+                      -- An earlier task's failure has no retry job until its notice is posted.
+                      SELECT FROM bridge_delegations AS a
+                       WHERE a.terminal_at IS NULL AND a.continue_at IS NOT NULL AND a.ghost = w.ghost
+                         AND bridge_conversation_key(a) = bridge_conversation_key(w)
+                         AND coalesce((SELECT seq FROM bridge_delegations WHERE job_id = a.caused_by),
+                                      a.request_seq, a.seq) < task.seq) AS is_next
+       ) AS turn
  WHERE w.retry_at IS NOT NULL
  ORDER BY task.seq, w.request_seq;
 

@@ -11,7 +11,7 @@ from corral.bridge.a2a import queries
 from corral.bridge.intake.notices import room_notices
 from corral.bridge.ledger import background
 from corral.bridge.ledger.operators import admin, explanations
-from corral.bridge.ledger.queue import dependents
+from corral.bridge.ledger.queue import automatic_retries, dependents
 from corral.bridge.ledger.transactions import conversations
 from corral.bridge.worker.sending import steering
 from corral.core.clock import wall_ms
@@ -43,6 +43,7 @@ __all__ = ["gateway", "may_respond"]
 pytestmark = pytest.mark.suite("ci")
 quick = pytest.mark.suite("quick")
 POSTED = "SELECT count(*) = count(done_at) FROM bridge_room_notices"
+PLANNED = "SELECT true FROM bridge_delegations WHERE continue_at IS NOT NULL"
 PUSH = "reply push"
 FORK = "reply use the fork"
 
@@ -500,6 +501,32 @@ async def fail_behind_own_turn(chat):
 
 async def test_a_message_that_has_failed_with_an_own_turn_follows_that_turns_retry(chat, stops):
     task = await fail_behind_own_turn(chat)
+    await make_due(chat)
+    await chat.wait_for_row(IDLE)
+    own_turn, message = chat.agent.sends[2:]
+    assert (own_turn.chat.task, message.text) == (task, "fail outage,ok")
+
+
+@quick
+async def test_such_a_message_also_waits_while_that_turns_notice_is_posted(
+    chat, stops, monkeypatch
+):
+    await chat.start()
+    await chat.ask("reply tests", room=DIRECT)
+    task = chat.agent.sends[0].chat.task
+    await fail(chat, "fail outage,ok")
+    may_finish = asyncio.Event()
+    monkeypatch.setattr(
+        "corral.bridge.worker.late_tasks.own_turns.enforce_limits", lambda _: may_finish.wait()
+    )
+    async with asyncio.TaskGroup() as group:
+        group.create_task(fail_own_turn(chat, task))
+        await chat.wait_for_row(f"{PLANNED} AND origin = 'late'")
+        await chat.ledger.execute(DUE)
+        async with chat.ledger.connection() as connection:
+            waiting = await automatic_retries.list_waiting(connection)
+        may_finish.set()
+    assert [row["is_due"] for row in waiting] == [False]
     await make_due(chat)
     await chat.wait_for_row(IDLE)
     own_turn, message = chat.agent.sends[2:]
