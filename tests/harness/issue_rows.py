@@ -46,10 +46,10 @@ BACKLOG = {
 
 
 async def add_task(sql, number, cost=None, **columns):
-    """Add the task `task-NUMBER`, which has ended if it has a `reason`. Its content is "secret"."""
+    """Add `backlog-NUMBER`, a task that has ended if it has a `reason`. Its texts say "secret"."""
     row = {
-        "task_id": f"task-{number}", "ghost": "scout", "project": "shop", "repository": REPOSITORY,
-        "number": number, "digest": "", "by_label": False, "owner": "@alice:example.org",
+        "task_id": f"backlog-{number}", "ghost": "scout", "project": "shop", "number": number,
+        "repository": REPOSITORY, "digest": "", "by_label": False, "owner": "@alice:example.org",
         "room_id": "!room:example.org", "plain": True, "context_key": f"key-{number}",
         "context_id": f"context-{number}", "continues": False, "model_name": "opus",
         "title": "a secret title", "outcome_line": "a secret line", "reply_start": "a secret reply",
@@ -69,8 +69,8 @@ async def add_task(sql, number, cost=None, **columns):
 
 
 async def set_pull(sql, number, **facts):
-    """Store what the forge says about the pull request of `task-NUMBER`."""
-    task_id = f"task-{number}"
+    """Store what the forge says about the pull request of `backlog-NUMBER`."""
+    task_id = f"backlog-{number}"
     pull, url = await sql.fetchrow(
         "SELECT pull_number, pull_url FROM bridge_issues WHERE task_id = $1", task_id
     )

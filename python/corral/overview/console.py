@@ -195,7 +195,7 @@ class Console:
             raise UsageError("that is not the id of a message")
         try:
             records = await tracing.collect_records(any_id, self._readers)
-        except UsageError:  # an issue task may have no job, and then only its row knows it
+        except tracing.JoblessError:  # only its row knows such an issue task
             records = tracing.Records()
             if not (message := await self._messages.find_issue_task(any_id, wall_ms())):
                 raise

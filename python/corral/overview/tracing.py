@@ -39,6 +39,10 @@ UNKNOWN_HINT: Final = (
 Data = Mapping[str, Any]
 
 
+class JoblessError(UsageError):
+    """The bridge knows the id, but has no job for it. The message says why."""
+
+
 @dataclass
 class Records:
     """The records found for one message.
@@ -95,7 +99,7 @@ async def collect_records(any_id: str, readers: Readers) -> Records:
     records = tracer.records
     if not records.anything:
         if tracer.jobless:
-            raise UsageError(tracer.jobless)
+            raise JoblessError(tracer.jobless)
         silent = [f"{name}: {error}" for name, error in records.troubles.items()]
         raise UsageError(
             f"no reachable service has the id {any_id!r}",

@@ -47,7 +47,7 @@ UPDATE bridge_delegations SET cause = 'The agent ended with an error. (the API k
 # The task of issue 1 gets a real job, and that of issue 17 a stopped one.
 GIVE_JOBS = """
 UPDATE bridge_delegations
-   SET origin = 'issue', issue = CASE ghost WHEN 'scout' THEN 'task-1' ELSE 'task-17' END,
+   SET origin = 'issue', issue = CASE ghost WHEN 'scout' THEN 'backlog-1' ELSE 'backlog-17' END,
        reason = CASE ghost WHEN 'scout' THEN reason ELSE 'task_canceled' END,
        canceled_by = CASE ghost WHEN 'echo' THEN '@bob:example.org' END
  WHERE ghost = 'scout' AND reason = 'answered' OR event_id = '$31'
@@ -209,3 +209,7 @@ def test_issue_tasks_have_the_states_of_the_list(stack, tmp_path):
     assert "now: ready (pull request 101 is ready" in stack.shell.run("trace", "issue 1").stdout
     stack.shell.run("dismiss", "--all")
     assert stack.console.get("messages", attention=1)["total"] == 0
+
+    # A failed search must not look like a task that has no job.
+    stack.query("UPDATE bridge_delegations SET a2a_message_id = 'backlog-1' WHERE event_id = '$2'")
+    assert "several messages" in str(stack.console.get("timeline", status=400, id="backlog-1"))

@@ -17,7 +17,7 @@ from tests.harness.issue_rows import BACKLOG, REPOSITORY, add_backlog, add_task,
 
 pytestmark = pytest.mark.suite("ci")
 END_JOB = """UPDATE bridge_delegations
-                SET origin = $2, issue = 'task-1', state = $3, reason = $4, terminal_at = now(),
+                SET origin = $2, issue = 'backlog-1', state = $3, reason = $4, terminal_at = now(),
                     prompt = NULL WHERE event_id = '$' || $1 RETURNING job_id"""
 
 
@@ -57,7 +57,7 @@ async def test_a_task_is_found_by_what_its_row_shows(target, sql):
     await add_backlog(sql)
     await add_task(sql, 30, room_id="!b", ghost="other")
     await sql.execute("INSERT INTO bridge_room_names (room_id, name) VALUES ('!b', 'The Shop')")
-    for text in ("2", "#2", "Issue 2", "pull request 102", "task-2", "UNCHECKED"):
+    for text in ("2", "#2", "Issue 2", "pull request 102", "backlog-2", "UNCHECKED"):
         assert await list_numbers(target, search=text) == [2]
     for filters in ({"room": "the shop"}, {"agent": "@Other:example.org"}, {"search": "e sho"}):
         assert await list_numbers(target, **filters) == [30]
@@ -68,7 +68,7 @@ async def test_a_task_is_found_by_what_its_row_shows(target, sql):
 async def test_attention_ends_with_a_dismissal_or_another_attempt(target, sql):
     await add_task(sql, 1, reason="answered", pull_number=2)
     await set_pull(sql, 1, checks=Checks.FAILED)
-    dismissed = {"attention": True, "dismissed": ["task-1 checks_failed"]}
+    dismissed = {"attention": True, "dismissed": ["backlog-1 checks_failed"]}
     assert await list_numbers(target, **dismissed) == []
     await set_pull(sql, 1, has_conflict=True)
     assert await list_numbers(target, **dismissed) == [1]
@@ -116,7 +116,7 @@ async def test_the_counters_of_pull_requests_never_fall(target, sql):
     await set_pull(sql, 2, lifecycle=Lifecycle.OPEN)
     await sql.execute(
         "INSERT INTO bridge_task_costs (ghost, task, cost, issue) "
-        "VALUES ('scout', 'x', 4, 'task-1')"
+        "VALUES ('scout', 'x', 4, 'backlog-1')"
     )
     assert await read() == [2, 5, 10, 1, 1, 3]
     await sql.execute("DELETE FROM bridge_issues; DELETE FROM bridge_task_costs")

@@ -46,7 +46,7 @@ async def test_a_guest_of_the_first_chat_sees_no_text_of_a_moved_task(sql):
 
 async def test_background_work_that_is_no_longer_watched_is_not_said_to_run(sql):
     await add_task(sql, 1, **ANSWERED, outcome="no_change", has_background_work=True)
-    await sql.execute(backlogs.SQL["close"], ["task-1"], ["task-1"])
+    await sql.execute(backlogs.SQL["close"], ["backlog-1"], ["backlog-1"])
     await sql.execute("UPDATE bridge_issues SET outcome = NULL")  # as a reply does
     assert "it replied without a pull request" in await show(sql)
 
@@ -60,7 +60,7 @@ async def test_a_reply_awaits_no_summary_that_endless_background_work_holds_back
     )
     await admit(target, mention("a"))
     job_id, ghost = await sql.fetchrow(
-        "UPDATE bridge_delegations SET issue = 'task-1' RETURNING job_id, ghost"
+        "UPDATE bridge_delegations SET issue = 'backlog-1' RETURNING job_id, ghost"
     )
     await sql.execute("UPDATE bridge_issues SET ghost = $1", ghost)
     row = await sql.fetchrow(backlogs.SQL["read_ringing"], job_id, ENDED_BY_PERSON)
